@@ -34,7 +34,7 @@ fn find_or_build() -> anyhow::Result<PathBuf> {
     let directory = test.parent().and_then(Path::parent);
     let directory = directory.context("this test is not in cargo's target directory")?;
     let program = directory.join("xtask");
-    let is_current = || changed(&program) >= newest(&workspace::root().join("xtask"));
+    let is_current = || changed(&program) >= newest(&workspace::root().join("xtask/src"));
     if is_current() {
         return Ok(program);
     }

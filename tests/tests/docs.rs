@@ -372,7 +372,9 @@ fn the_list_of_dependencies_is_the_one_of_cargo() {
         "crates/compiler",
         "crates/image",
         "crates/sim",
+        "crates/symbols",
         "xtask",
+        "xtask/checks",
         "tests",
     ] {
         let manifest = std::fs::read_to_string(workspace::root().join(folder).join("Cargo.toml"));
@@ -445,7 +447,7 @@ fn the_settings_are_those_of_the_parser() {
 
 #[test]
 fn the_drawing_shows_the_floors_that_lint_checks() {
-    let rules = Document::read("xtask/src/lint/layers.rs").text;
+    let rules = Document::read("xtask/checks/src/lint/layers.rs").text;
     let floors = rules
         .lines()
         .filter(|line| line.trim().starts_with("Floor::"));

@@ -87,7 +87,7 @@ impl Copy {
         git.current_dir(&self.root).args(["init", "--quiet"]);
         let said = process::ask(&mut git, Deadline::after(FORMAT_WITHIN)).unwrap();
         assert!(said.success, "git init: {}", said.stderr);
-        let mut arguments = vec!["run", "-p", "xtask"];
+        let mut arguments = vec!["run", "-p", "xtask-checks"];
         let lint = ["--", "lint", "--rewrite"];
         let rules = RULES.iter().flat_map(|rule| ["--rule", rule]);
         arguments.extend(lint.into_iter().chain(rules));

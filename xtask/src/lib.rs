@@ -1,12 +1,11 @@
 //! Build, boot, test and measure RayOS; the tests that boot the kernel use the same library.
 
 pub mod attest;
-pub mod audit;
 pub mod bench;
-pub mod bft;
 pub mod cluster;
 pub mod compile;
 pub mod deadline;
+pub mod delegate;
 pub mod doctor;
 pub mod exec;
 pub mod flash;
@@ -14,7 +13,6 @@ pub mod guest;
 pub mod image;
 pub mod kernel;
 pub mod kernel_digests;
-pub mod lint;
 pub mod linux;
 pub mod namespace;
 pub mod outcome;

@@ -4,8 +4,8 @@ use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 use xtask::{
-    attest, audit, bench, bft, cluster, compile, doctor, exec, flash, guest, image, kernel, lint,
-    outcome, run, sim, suite,
+    attest, bench, cluster, compile, delegate, doctor, exec, flash, guest, image, kernel, outcome,
+    run, sim, suite,
 };
 
 #[derive(Parser)]
@@ -27,22 +27,25 @@ enum Task {
     Compile(compile::Options),
     Attest(attest::Options),
     Test(suite::Options),
-    Lint(lint::Arguments),
+    /// Check the source code against the project's rules
+    Lint(delegate::Words),
     Bench(bench::Options),
     Doctor(doctor::Options),
     Sim(sim::Options),
     Flash(flash::Options),
     Image(image::Options),
     Kernel(kernel::Options),
-    Audit(audit::Options),
+    /// Verify an exported audit trail
+    Audit(delegate::Words),
     Guest(guest::Options),
-    Bft(bft::Options),
+    /// Check certificates of the notary
+    Bft(delegate::Words),
 }
 
 fn main() -> ExitCode {
     let result = match CommandLine::parse().task {
         Task::Test(options) => suite::command(&options),
-        Task::Lint(arguments) => lint::run(&arguments),
+        Task::Lint(words) => delegate::check("lint", words),
         Task::Bench(options) => bench::command(&options),
         Task::Doctor(options) => doctor::command(&options),
         Task::Run(options) => run::command(&options),
@@ -54,12 +57,9 @@ fn main() -> ExitCode {
         Task::Flash(options) => flash::command(&options),
         Task::Image(options) => image::command(&options),
         Task::Kernel(options) => kernel::command(&options),
-        Task::Audit(options) => audit::command(&options),
+        Task::Audit(words) => delegate::check("audit", words),
         Task::Guest(options) => guest::command(&options),
-        Task::Bft(options) => bft::command(&options),
+        Task::Bft(words) => delegate::check("bft", words),
     };
-    result.unwrap_or_else(|error| {
-        eprintln!("error: {error:#}");
-        outcome::of_error(&error).into()
-    })
+    outcome::exit_code(result)
 }

@@ -34,6 +34,14 @@ impl fmt::Display for Unusable {
 
 impl std::error::Error for Unusable {}
 
+/// Ends `main`: prints the error, if there is one.
+pub fn exit_code(result: anyhow::Result<ExitCode>) -> ExitCode {
+    result.unwrap_or_else(|error| {
+        eprintln!("error: {error:#}");
+        of_error(&error).into()
+    })
+}
+
 /// The exit code of an error that reached `main`.
 pub fn of_error(error: &anyhow::Error) -> Outcome {
     if error.is::<Unusable>() {

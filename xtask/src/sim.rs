@@ -1,10 +1,8 @@
 //! `sim`: asks simulated worlds.
 
-use std::process::{Command, ExitCode};
+use std::process::ExitCode;
 
-use anyhow::Context;
-
-use crate::workspace;
+use crate::delegate;
 
 /// Measure in simulated worlds
 #[derive(clap::Args, Debug)]
@@ -30,7 +28,6 @@ enum World {
     Operations,
 }
 
-/// The simulator is a program of its own, so that nothing else waits for its build.
 pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
     let words = match &options.world {
         World::Io {
@@ -39,11 +36,5 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
         } => vec!["io", scheduler, workload],
         World::Operations => vec!["operations"],
     };
-    let status = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()))
-        .current_dir(workspace::root())
-        .args(["run", "--quiet", "--package", "rayos-sim", "--"])
-        .args(words)
-        .status()
-        .context("cannot run the simulator")?;
-    Ok(ExitCode::from(status.code().unwrap_or(1) as u8))
+    delegate::run("rayos-sim", words)
 }

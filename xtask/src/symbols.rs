@@ -1,7 +1,7 @@
 //! Writes function names and lines into the kernel, for backtraces.
 //!
 //! The kernel reserves the section `.rayos_symbols`; after linking, the debug information of the same file is packed
-//! into it. The format is described beside its reader, `rayos_kernel::base::symbols`.
+//! into it. The format is described beside its reader, `rayos_symbols`.
 
 mod collect;
 mod encode;
@@ -12,7 +12,7 @@ use std::path::Path;
 
 use anyhow::{Context, bail, ensure};
 use object::{Object, ObjectSection};
-use rayos_kernel::base::symbols::{HEADER_BYTES, MAGIC, Symbols, SymbolsError};
+use rayos_symbols::{HEADER_BYTES, MAGIC, Symbols, SymbolsError};
 
 /// The section that the kernel reserves for its symbols.
 pub const SECTION: &str = ".rayos_symbols";

@@ -11,7 +11,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use rayos_kernel::base::prng::Prng;
+use fastrand::Rng;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use crate::qemu::devices::Backend;
@@ -79,7 +79,7 @@ impl Switch {
             state: state.clone(),
             ports: ports?,
             homes: HashMap::new(),
-            prng: Prng::new(seed),
+            prng: Rng::with_seed(seed),
             count: 0,
         };
         Ok(Switch {
@@ -214,7 +214,7 @@ struct Carrier {
     ports: Vec<Port>,
     /// Where a hardware address was last heard.
     homes: HashMap<[u8; 6], usize>,
-    prng: Prng,
+    prng: Rng,
     count: u64,
 }
 
@@ -280,7 +280,7 @@ impl Carrier {
             return;
         }
         let weather = state.weather;
-        let mut is_hit = |percent: f64| (self.prng.below(1_000_000) as f64) < percent * 10_000.0;
+        let mut is_hit = |percent: f64| self.prng.f64() * 100.0 < percent;
         let port = &mut self.ports[to];
         if is_hit(weather.lost_percent) || port.held.len() + port.due.len() >= QUEUE_MAX {
             state.counters.lost += 1;

@@ -6,6 +6,7 @@ mod stage;
 use std::process::{Command, ExitCode};
 use std::time::Instant;
 
+use crate::delegate;
 use crate::doctor::{self, Purpose};
 use crate::image;
 use crate::kernel::{self, Build};
@@ -48,7 +49,8 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
 
     if !options.host_only {
         // What takes minutes the first time is built here and not within a test, where it would look like a hang.
-        match kernel::ensure(Build::Release).and_then(|kernel| image::prepare().map(|()| kernel)) {
+        let prepared = delegate::prepare().and_then(|()| image::prepare());
+        match prepared.and_then(|()| kernel::ensure(Build::Release)) {
             Ok(kernel) => {
                 let mut machine = cargo_test(options);
                 machine

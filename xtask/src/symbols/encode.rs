@@ -3,14 +3,14 @@
 use std::collections::HashMap;
 
 use anyhow::Context;
-use rayos_kernel::base::symbols::{
+use rayos_symbols::{
     FILE_BYTES, FUNCTION_BYTES, HEADER_BYTES, MAGIC, VERSION, WAY_BITS, WAY_FILE_BEFORE,
     WAY_NO_SOURCE, WAY_OTHER_FILE, WAY_SAME_FILE,
 };
 
 use super::collect::{Function, Line, Program};
 
-/// The blob for `program`, as `rayos_kernel::base::symbols` describes it.
+/// The blob for `program`, as `rayos_symbols` describes it.
 pub fn encode(program: &Program) -> anyhow::Result<Vec<u8>> {
     let base = program.functions.first().map_or(0, |first| first.address);
     let mut strings = Strings::default();

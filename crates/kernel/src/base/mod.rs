@@ -48,7 +48,6 @@ pub mod report;
 pub mod service;
 pub mod span;
 pub mod subject;
-pub mod symbols;
 pub mod sync;
 pub mod tenant;
 pub mod time;
@@ -62,3 +61,5 @@ pub mod virtual_processor;
 pub mod wall_clock;
 pub mod wall_time;
 pub mod width;
+
+pub use rayos_symbols as symbols;

@@ -17,21 +17,15 @@ pub struct Descriptor {
     pub can_write: bool,
 }
 
-/// `FDFLAGS` of the interface.
-#[derive(Clone, Copy, Default)]
-pub struct Flags(pub u16);
-
-impl Flags {
-    const APPEND: u16 = 1;
-    const NON_BLOCKING: u16 = 4;
-    pub const ALL: u16 = 31;
-
-    pub const fn appends(self) -> bool {
-        self.0 & Self::APPEND != 0
-    }
-
-    pub const fn never_waits(self) -> bool {
-        self.0 & Self::NON_BLOCKING != 0
+bitflags::bitflags! {
+    /// `FDFLAGS` of the interface.
+    #[derive(Clone, Copy, Default)]
+    pub struct Flags: u16 {
+        const APPEND = 1;
+        const DATA_SYNC = 2;
+        const NON_BLOCKING = 4;
+        const READ_SYNC = 8;
+        const SYNC = 16;
     }
 }
 

@@ -71,7 +71,7 @@ pub fn fd_fdstat_get(world: &mut World, guest: &mut Guest<'_>, call: &Arguments)
     };
     let mut bytes = [0; 24];
     bytes[0] = kind;
-    bytes[2..4].copy_from_slice(&descriptor.flags.0.to_le_bytes());
+    bytes[2..4].copy_from_slice(&descriptor.flags.bits().to_le_bytes());
     bytes[8..16].copy_from_slice(&rights.to_le_bytes());
     bytes[16..].copy_from_slice(&inherited.to_le_bytes());
     Ok(guest.set(call.int(1), &bytes)?)
@@ -79,10 +79,8 @@ pub fn fd_fdstat_get(world: &mut World, guest: &mut Guest<'_>, call: &Arguments)
 
 pub fn fd_fdstat_set_flags(world: &mut World, _: &mut Guest<'_>, call: &Arguments) -> Outcome {
     let flags = u16::try_from(call.int(1)).map_err(|_| Errno::Invalid)?;
-    if flags & !Flags::ALL != 0 {
-        return Err(Errno::Invalid.into());
-    }
-    world.open.get_mut(call.int(0))?.flags = Flags(flags);
+    let flags = Flags::from_bits(flags).ok_or(Errno::Invalid)?;
+    world.open.get_mut(call.int(0))?.flags = flags;
     Ok(())
 }
 

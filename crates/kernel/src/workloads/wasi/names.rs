@@ -97,7 +97,7 @@ pub fn path_open(world: &mut World, guest: &mut Guest<'_>, call: &Arguments) -> 
     let is_followed = call.int(1) & FOLLOW != 0;
     let (wishes, rights) = (call.int(4), call.long(5));
     let has = |wish| wishes & wish != 0;
-    let flags = Flags(call.int(7) as u16);
+    let flags = Flags::from_bits_truncate(call.int(7) as u16);
     if has(CREATE) && has(DIRECTORY) {
         return Err(Errno::Invalid.into());
     }

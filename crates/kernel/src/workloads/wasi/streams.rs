@@ -71,7 +71,7 @@ fn write(world: &mut World, guest: &mut Guest<'_>, call: &Arguments) -> Result<u
             Ok(guest.gather(pieces, |bytes| Ok(connection.sent.push_some(bytes)))?)
         }
         Target::File { node, mut offset } => {
-            if descriptor.flags.appends() {
+            if descriptor.flags.contains(Flags::APPEND) {
                 offset = world.files.node(node)?.size();
             }
             let now = world.time();
@@ -87,7 +87,7 @@ fn write(world: &mut World, guest: &mut Guest<'_>, call: &Arguments) -> Result<u
 }
 
 const fn wait(descriptor: Descriptor) -> Stop {
-    match descriptor.flags.never_waits() {
+    match descriptor.flags.contains(Flags::NON_BLOCKING) {
         true => Stop::Failed(Errno::Again),
         false => Stop::Waits(None),
     }
@@ -103,7 +103,7 @@ pub fn sock_accept(world: &mut World, guest: &mut Guest<'_>, call: &Arguments) -
     };
     let number = world.open.add(Descriptor {
         target: Target::Connection(index),
-        flags: Flags(call.int(1) as u16),
+        flags: Flags::from_bits_truncate(call.int(1) as u16),
         can_read: true,
         can_write: true,
     })?;

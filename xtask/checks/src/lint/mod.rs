@@ -25,12 +25,12 @@ use std::process::ExitCode;
 use anyhow::Context;
 use clap::builder::PossibleValuesParser;
 
-pub use finding::Finding;
-pub use source::{Source, Tree};
+use finding::Finding;
+use source::Tree;
 
-use crate::doctor::{self, Purpose};
-use crate::outcome::Outcome;
-use crate::workspace;
+use xtask::doctor::{self, Purpose};
+use xtask::outcome::Outcome;
+use xtask::workspace;
 
 /// Check the source code against the project's rules
 #[derive(Debug, clap::Args)]

@@ -112,8 +112,8 @@ mod tests {
 
     #[test]
     fn this_file_is_among_the_sources_with_its_tokens() {
-        let tree = Tree::read(&crate::workspace::root()).unwrap();
-        let own = tree.source("xtask/src/lint/source.rs").unwrap();
+        let tree = Tree::read(&xtask::workspace::root()).unwrap();
+        let own = tree.source("xtask/checks/src/lint/source.rs").unwrap();
         assert!(own.tokens.iter().any(|token| token.text == "Tree"));
         assert!(own.line(1).starts_with("//! Reads the source"));
         assert!(

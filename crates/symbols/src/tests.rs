@@ -1,7 +1,6 @@
 //! Symbols: a blob written by hand is read back, and damaged ones do no harm.
 
 use super::*;
-use crate::base::prng::Prng;
 
 const BASE: u64 = 0xffff_ffff_8020_0000;
 
@@ -116,26 +115,26 @@ fn a_blob_cut_anywhere_is_refused() {
 
 #[test]
 fn a_damaged_blob_gives_an_error_or_an_answer_and_never_a_panic() {
-    let mut prng = Prng::new(7);
+    let mut prng = fastrand::Rng::with_seed(7);
     let whole = golden();
     for _ in 0..200_000 {
         let mut blob = whole.clone();
-        for _ in 0..1 + prng.below(4) {
+        for _ in 0..1 + prng.u64(..4) {
             // Mostly behind the magic, where damage gets further.
-            let position = 8 + prng.below(blob.len() as u64 - 8) as usize;
-            let interesting = [0, 1, 0x7f, 0x80, 0xff, prng.next_u64() as u8];
-            blob[position] = interesting[prng.below(interesting.len() as u64) as usize];
+            let position = 8 + prng.usize(..blob.len() - 8);
+            let interesting = [0, 1, 0x7f, 0x80, 0xff, prng.u8(..)];
+            blob[position] = interesting[prng.usize(..interesting.len())];
         }
-        blob.truncate(blob.len() - prng.below(3) as usize);
+        blob.truncate(blob.len() - prng.usize(..3));
         let Ok(symbols) = Symbols::parse(&blob) else {
             continue;
         };
         for _ in 0..8 {
-            let address = BASE.wrapping_add(prng.below(0x120));
+            let address = BASE.wrapping_add(prng.u64(..0x120));
             if let Some(found) = symbols.lookup(address) {
                 assert!(found.offset < 0x120);
             }
-            symbols.lookup_return_address(prng.next_u64());
+            symbols.lookup_return_address(prng.u64(..));
         }
     }
 }

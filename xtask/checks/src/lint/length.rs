@@ -7,7 +7,7 @@ pub const NAME: &str = "length";
 
 const LINES_MAX: usize = 500;
 /// Per line: a path and how many lines it may have.
-const LIST: &str = "xtask/src/lint/long_files.txt";
+const LIST: &str = "xtask/checks/src/lint/long_files.txt";
 
 pub fn check(tree: &Tree) -> anyhow::Result<Vec<Finding>> {
     let mut findings = Vec::new();

@@ -8,10 +8,10 @@ use anyhow::{Context, bail};
 
 use super::finding::Finding;
 use super::source::Tree;
-use crate::deadline::Deadline;
-use crate::outcome::Unusable;
-use crate::process;
-use crate::toolchain::{self, Search};
+use xtask::deadline::Deadline;
+use xtask::outcome::Unusable;
+use xtask::process;
+use xtask::toolchain::{self, Search};
 
 pub const NAME: &str = "clippy";
 
@@ -86,8 +86,8 @@ fn read(line: &str) -> Option<Finding> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::workspace::Scratch;
     use std::fs;
+    use xtask::workspace::Scratch;
 
     fn found(program: &str) -> Vec<String> {
         let scratch = Scratch::new().unwrap();

@@ -8,8 +8,8 @@ use anyhow::{Context, bail};
 
 use super::finding::Finding;
 use super::source::Tree;
-use crate::deadline::Deadline;
-use crate::process;
+use xtask::deadline::Deadline;
+use xtask::process;
 
 pub const NAME: &str = "format";
 
@@ -71,8 +71,8 @@ mod tests {
     use super::*;
     use crate::lint::source::Source;
     use crate::lint::tests::findings;
-    use crate::workspace::Scratch;
     use std::fs;
+    use xtask::workspace::Scratch;
 
     fn found(program: &str) -> Vec<String> {
         let scratch = Scratch::new().unwrap();

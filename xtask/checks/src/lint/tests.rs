@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use super::source::Source;
 use super::*;
 
 /// A tree with these files, which are nowhere on the disk.

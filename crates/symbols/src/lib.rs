@@ -31,6 +31,8 @@
 //! The rows of a function start at its first byte. A row stands only where the file or the line changes. Where functions
 //! were inlined, the row names the innermost line of the kernel's own source.
 
+#![cfg_attr(not(test), no_std)]
+
 use core::fmt;
 
 /// What the section `.rayos_symbols` begins with, filled or not.

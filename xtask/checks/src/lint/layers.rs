@@ -78,7 +78,7 @@ pub fn check(tree: &Tree) -> anyhow::Result<Vec<Finding>> {
                 &source.path,
                 1,
                 format!("`{home}` has no layer"),
-                "add it to FLOORS in xtask/src/lint/layers.rs and to docs/architecture.md",
+                "add it to FLOORS in xtask/checks/src/lint/layers.rs and to docs/architecture.md",
             ));
             continue;
         };
@@ -114,7 +114,7 @@ fn judge(
     let Some(target_floor) = floor_of(target) else {
         return finding(
             format!("`{target}` in the crate's root has no layer"),
-            "import it from the module that defines it, or add a new module to FLOORS in xtask/src/lint/layers.rs",
+            "import it from the module that defines it, or add a new module to FLOORS in xtask/checks/src/lint/layers.rs",
         );
     };
     if target_floor < floor || (target_floor == floor && FLOORS[floor].is_open) {

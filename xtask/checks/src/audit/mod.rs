@@ -13,8 +13,8 @@ use anyhow::Context;
 use rayos_kernel::base::digest::{DIGEST_BYTES, Digest, Hex, parse_hex};
 use rayos_kernel::security::audit::verify;
 
-pub use self::export::{Export, Unreadable};
-use crate::outcome::{Outcome, Unusable};
+use self::export::Export;
+use xtask::outcome::{Outcome, Unusable};
 
 /// Verify an exported audit trail
 ///

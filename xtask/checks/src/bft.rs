@@ -9,10 +9,10 @@ use anyhow::Context;
 use clap::Subcommand;
 use rayos_kernel::cluster::notary::Document;
 
-use crate::attest::bank::{hex, parse_hex};
-use crate::attest::evidence::Files;
-use crate::attest::quote::{Key, Quote};
-use crate::outcome::{Outcome, Unusable};
+use xtask::attest::bank::{hex, parse_hex};
+use xtask::attest::evidence::Files;
+use xtask::attest::quote::{Key, Quote};
+use xtask::outcome::{Outcome, Unusable};
 
 /// Check certificates of the notary
 #[derive(clap::Args, Debug)]

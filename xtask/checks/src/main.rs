@@ -1,0 +1,25 @@
+//! The tasks of `cargo xtask` that use the kernel's code; xtask hands them over.
+
+mod audit;
+mod bft;
+mod lint;
+
+use std::process::ExitCode;
+
+use clap::Parser;
+
+#[derive(Parser)]
+#[command(name = "cargo xtask", bin_name = "cargo xtask")]
+enum Task {
+    Lint(lint::Arguments),
+    Audit(audit::Options),
+    Bft(bft::Options),
+}
+
+fn main() -> ExitCode {
+    xtask::outcome::exit_code(match Task::parse() {
+        Task::Lint(arguments) => lint::run(&arguments),
+        Task::Audit(options) => audit::command(&options),
+        Task::Bft(options) => bft::command(&options),
+    })
+}
