@@ -10,6 +10,7 @@ pub mod base;
 pub mod api;
 pub mod arch;
 pub mod boot;
+pub mod certificates;
 pub mod cluster;
 pub mod drivers;
 #[cfg(target_os = "none")]

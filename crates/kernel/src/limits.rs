@@ -202,8 +202,8 @@ limits! {
     TCP_TIME_WAIT_MAX = 1024;
     /// Ports of this machine that take TCP connections.
     TCP_LISTENERS_MAX = 32;
-    /// Servers that hear of their own connections: the store, the load balancers, the mesh.
-    TCP_AUDIENCES_MAX = 3;
+    /// Servers that hear of their own connections: the store, the load balancers, the mesh, TLS.
+    TCP_AUDIENCES_MAX = 4;
     /// A piece of a connection's buffer; an idle connection has none.
     TCP_CHUNK_BYTES = 8 * 1024;
     /// A small piece, for a short request or answer; there is one for each connection.

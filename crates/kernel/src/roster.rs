@@ -2,7 +2,9 @@
 
 use crate::subsystem::Entry;
 use crate::workloads::{compiler, containers, guests, load};
-use crate::{api, cluster, mesh, net, observe, outbound, resilience, security, storage};
+use crate::{
+    api, certificates, cluster, mesh, net, observe, outbound, resilience, security, storage,
+};
 
 pub static ROSTER: &[Entry] = &[
     security::ENTRY,
@@ -16,6 +18,7 @@ pub static ROSTER: &[Entry] = &[
     cluster::ENTRY,
     cluster::database::ENTRY,
     cluster::notary::ENTRY,
+    certificates::ENTRY,
     mesh::balancer::ENTRY,
     mesh::gateway::ENTRY,
     resilience::chronicle::ENTRY,

@@ -14,8 +14,8 @@ use super::devices::{Backend, Role};
 use super::shape::Shape;
 use crate::deadline::Deadline;
 
-/// The usual ports of the host and where they lead: the dashboard.
-pub const USUAL: &[(u16, u16)] = &[(8080, 80)];
+/// The usual ports of the host and where they lead: the dashboard, without and with TLS.
+pub const USUAL: &[(u16, u16)] = &[(8080, 80), (4443, 443)];
 
 /// How many free ports are tried when the usual one is taken.
 const ATTEMPTS_MAX: usize = 8;

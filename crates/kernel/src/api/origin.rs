@@ -40,7 +40,7 @@ pub fn check(request: &Request<'_>, trusted: &HostNames) -> Result<Way, Foreign>
     match scheme {
         // The proxy may have another port, may speak TLS, and may call us by our address.
         "http" | "https" if is_trusted(name_of(site)) => Ok(Way::Proxy),
-        "http" if site.eq_ignore_ascii_case(host) => Ok(way),
+        "http" | "https" if site.eq_ignore_ascii_case(host) => Ok(way),
         _ => Err(Foreign::Origin),
     }
 }

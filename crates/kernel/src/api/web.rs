@@ -12,6 +12,7 @@ use crate::limits::API_WORKERS_MAX;
 use crate::net::http::{ApiView, IDLE_TIME, RequestRecord, Server};
 use crate::net::network::Network;
 use crate::net::stream::ServicePorts;
+use crate::net::tls::{Alpn, TlsPort};
 use crate::observe::history::{self, History};
 use crate::security::Security;
 use crate::security::audit::Event;
@@ -27,6 +28,7 @@ pub const ENTRY: Entry = Entry {
 };
 
 pub const HTTP_PORT: u16 = 80;
+pub const HTTPS_PORT: u16 = 443;
 /// Where `/metrics` is served and nothing else: a firewall can open it to monitoring alone.
 pub const METRICS_PORT: u16 = 9100;
 pub const PORTS: [u16; 2] = [HTTP_PORT, METRICS_PORT];
@@ -68,7 +70,8 @@ impl Web {
         self.is_open = true;
         PORTS
             .into_iter()
-            .try_for_each(|port| network.open_service(&mut self.ports, port, IDLE_TIME))
+            .try_for_each(|port| network.open_service(&mut self.ports, port, IDLE_TIME))?;
+        network.open_tls(HTTPS_PORT, TlsPort::Beside(HTTP_PORT, Alpn::Http1))
     }
 
     /// Looks anew who may look without a token.

@@ -278,7 +278,8 @@ fn parse_store(value: &str) -> Result<bool, &'static str> {
 
 fn parse_url(value: &str) -> Result<Text<URL_BYTES_MAX>, &'static str> {
     let url = Text::cut_from(value);
-    match value.starts_with("http://") && !url.is_cut() {
+    let has_scheme = value.starts_with("http://") || value.starts_with("https://");
+    match has_scheme && !url.is_cut() {
         true => Ok(url),
         false => Err("must be a URL such as http://10.0.0.3:9093/alerts"),
     }

@@ -41,6 +41,7 @@ pub struct Cluster {
 struct Member {
     transport: Box<Transport>,
     socket: UdpSocket,
+    authority_secret: Key,
     echoes: Echoes,
     traces: Traces,
     /// Were datagrams left for the next tick?
@@ -103,6 +104,11 @@ impl Cluster {
 
     pub fn transport_mut(&mut self) -> Option<&mut Transport> {
         self.member.as_mut().map(|member| &mut *member.transport)
+    }
+
+    /// What all nodes derive their certificate authority from.
+    pub fn authority_secret(&self) -> Option<Key> {
+        self.member.as_ref().map(|member| member.authority_secret)
     }
 
     /// The number of this node.
@@ -204,6 +210,7 @@ impl Member {
         Some(Self {
             socket: socket.ok()?,
             transport: Box::new(Transport::new(setup)),
+            authority_secret: sha256(&[b"rayos tls authority", &key]),
             echoes: Echoes::default(),
             traces: Traces::default(),
             is_behind: false,

@@ -12,6 +12,7 @@ use crate::base::report::Report;
 use crate::base::time::{Duration, Instant};
 use crate::net::packet::Endpoint;
 use crate::net::stream::Streams;
+use crate::net::tls::Protection;
 use alloc::vec::Vec;
 
 /// How a group treats its back ends.
@@ -25,6 +26,7 @@ pub struct Rules {
     pub slow_start: Duration,
     /// How long a client that is silent stays with its back end; not at all if 0.
     pub stick: Duration,
+    pub protection: Protection,
 }
 
 impl Default for Rules {
@@ -36,6 +38,7 @@ impl Default for Rules {
             thresholds: Thresholds { rise: 2, fall: 3 },
             slow_start: Duration::ZERO,
             stick: Duration::ZERO,
+            protection: Protection::None,
         }
     }
 }
@@ -223,7 +226,12 @@ impl Group {
         for backend in &mut self.backends {
             if backend.probe.is_none() && backend.check_at <= now && backend.duty != Duty::Offline {
                 backend.check_at = now + rules.interval;
-                backend.probe = Some(Probe::begin(now, backend.address, &rules.check, streams));
+                backend.probe = Some(Probe::begin(
+                    now,
+                    (backend.address, &rules.protection),
+                    &rules.check,
+                    streams,
+                ));
             }
             let Some(probe) = &mut backend.probe else {
                 continue;

@@ -4,6 +4,7 @@ use crate::base::fixed::Text;
 use crate::base::time::{Duration, Instant};
 use crate::net::packet::Endpoint;
 use crate::net::stream::{ConnectError, StreamId, StreamState, Streams};
+use crate::net::tls::{Alpn, Protection};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
@@ -34,7 +35,12 @@ pub struct Probe {
 }
 
 impl Probe {
-    pub fn begin(now: Instant, to: Endpoint, check: &Check, streams: &mut dyn Streams) -> Self {
+    pub fn begin(
+        now: Instant,
+        (to, protection): (Endpoint, &Protection),
+        check: &Check,
+        streams: &mut dyn Streams,
+    ) -> Self {
         let request = match check {
             Check::Http { path, .. } => alloc::format!(
                 "GET {path} HTTP/1.1\r\nHost: {to}\r\nUser-Agent: RayOS\r\nConnection: close\r\n\r\n"
@@ -42,7 +48,7 @@ impl Probe {
             _ => Default::default(),
         };
         Self {
-            stream: streams.connect(to),
+            stream: streams.connect_with(to, protection, Alpn::None),
             begun: now,
             request: request.into_bytes(),
             sent: 0,
@@ -157,7 +163,7 @@ mod tests {
         let address = IpAddr::V4(Ipv4Addr::LOCALHOST);
         let mut streams = MemoryStreams::default();
         let to = Endpoint { address, port: 80 };
-        let mut probe = Probe::begin(Instant::ZERO, to, &check, &mut streams);
+        let mut probe = Probe::begin(Instant::ZERO, (to, &Protection::None), &check, &mut streams);
         let server = streams.accept(80).expect("it has connected");
         assert_eq!(probe.step(Instant::ZERO, &check, &mut streams), None);
         assert!(
@@ -202,7 +208,7 @@ mod tests {
         let address = IpAddr::V4(Ipv4Addr::LOCALHOST);
         let mut streams = MemoryStreams::default();
         let to = Endpoint { address, port: 80 };
-        let mut probe = Probe::begin(Instant::ZERO, to, &check, &mut streams);
+        let mut probe = Probe::begin(Instant::ZERO, (to, &Protection::None), &check, &mut streams);
         let late = probe.deadline();
         assert_eq!(probe.step(Instant::ZERO, &check, &mut streams), None);
         let result = probe.step(late, &check, &mut streams);

@@ -8,6 +8,7 @@ use crate::mesh::backend::WEIGHT_MAX;
 use crate::mesh::group::Rules;
 use crate::mesh::options::Choice;
 use crate::mesh::probe::Check;
+use crate::net::tls::{Alpn, Protection};
 use crate::subsystem::{Failure, shown};
 use alloc::boxed::Box;
 
@@ -29,6 +30,10 @@ pub struct Settings {
     pub timeout: Duration,
     /// Back ends learn the client's address by the PROXY protocol.
     pub tells_client: bool,
+    /// Clients of a balancer speak TLS with it.
+    pub terminates_tls: bool,
+    /// What a balancer offers in its TLS handshakes, on both sides.
+    pub alpn: Alpn,
     /// What a service takes; everything if 0.
     pub requests_per_s: u64,
     /// The header that `source` goes by, instead of the client's address.
@@ -41,6 +46,8 @@ impl Default for Settings {
             rules: Rules::default(),
             timeout: Duration::from_secs(3600),
             tells_client: false,
+            terminates_tls: false,
+            alpn: Alpn::None,
             requests_per_s: 0,
             hash_header: Box::default(),
         }
@@ -48,6 +55,23 @@ impl Default for Settings {
 }
 
 impl Settings {
+    /// Refuses options of a balancer that do not work together.
+    pub fn check_tls(&self) -> Result<(), &'static str> {
+        let originates = matches!(self.rules.protection, Protection::Tls(_));
+        if originates && self.tells_client {
+            return Err("--send-proxy cannot be used with --tls NAME");
+        }
+        if originates && self.alpn == Alpn::Http {
+            return Err(
+                "with --tls NAME, --alpn takes one protocol, or client and server could choose different ones",
+            );
+        }
+        if !originates && !self.terminates_tls && self.alpn != Alpn::None {
+            return Err("--alpn needs --listen tls or --tls NAME");
+        }
+        Ok(())
+    }
+
     pub fn of_service() -> Self {
         Self {
             timeout: Duration::from_secs(15),
@@ -150,6 +174,17 @@ pub const SHARED_OPTIONS: &[Choice<Settings>] = &[
         },
     },
     Choice {
+        name: "--tls",
+        expected: "the name in the servers' certificate, or cluster",
+        set: |settings, word| {
+            settings.rules.protection = match word {
+                "cluster" => Protection::Cluster,
+                _ => Protection::Tls(word.into()),
+            };
+            rayos_tls::is_server_name(word).then_some(())
+        },
+    },
+    Choice {
         name: "--timeout",
         expected: SPAN,
         set: |settings, word| {
@@ -159,14 +194,37 @@ pub const SHARED_OPTIONS: &[Choice<Settings>] = &[
     },
 ];
 
-pub const BALANCER_OPTIONS: &[Choice<Settings>] = &[Choice {
-    name: "--send-proxy",
-    expected: "v2",
-    set: |settings, word| {
-        settings.tells_client = word == "v2";
-        settings.tells_client.then_some(())
+pub const BALANCER_OPTIONS: &[Choice<Settings>] = &[
+    Choice {
+        name: "--send-proxy",
+        expected: "v2",
+        set: |settings, word| {
+            settings.tells_client = word == "v2";
+            settings.tells_client.then_some(())
+        },
     },
-}];
+    Choice {
+        name: "--listen",
+        expected: "tcp or tls",
+        set: |settings, word| {
+            settings.terminates_tls = word == "tls";
+            matches!(word, "tcp" | "tls").then_some(())
+        },
+    },
+    Choice {
+        name: "--alpn",
+        expected: "h2, http/1.1 or h2,http/1.1",
+        set: |settings, word| {
+            settings.alpn = match word {
+                "h2" => Alpn::Http2,
+                "http/1.1" => Alpn::Http1,
+                "h2,http/1.1" => Alpn::Http,
+                _ => return None,
+            };
+            Some(())
+        },
+    },
+];
 
 pub const SERVICE_OPTIONS: &[Choice<Settings>] = &[
     Choice {

@@ -63,6 +63,7 @@ pub mod stations;
 pub mod stream;
 pub mod tcp;
 mod timers;
+pub mod tls;
 pub mod transport;
 mod turn;
 pub mod udp;

@@ -15,6 +15,7 @@ use super::ports::Ports;
 use super::services::ServiceHost;
 use super::stack::Stack;
 use super::tcp::Tcp;
+use super::tls::Tls;
 use crate::base::config::AddressSource;
 use crate::base::fixed::{Full, Vec};
 use crate::base::network_port::{Offload, PortFacts};
@@ -47,6 +48,7 @@ pub struct Setup {
 pub struct Network {
     pub(super) stack: Stack,
     pub(super) tcp: Box<Tcp>,
+    pub tls: Box<Tls>,
     pub(super) dhcp: dhcp::Clients,
     services: Box<ServiceHost>,
     pub(super) dhcp_outputs: Box<dhcp::Outputs>,
@@ -73,6 +75,7 @@ impl Network {
                 setup.memory_bytes,
             ),
             tcp: Box::new(Tcp::new(secret, setup.tcp_buffer_bytes)),
+            tls: Box::new(Tls::new(setup.tcp_buffer_bytes)),
             dhcp: dhcp::Clients::new(),
             services: Box::new(ServiceHost::new(setup.services)),
             dhcp_outputs: Box::new(dhcp::Outputs::new()),
@@ -140,6 +143,7 @@ impl Network {
             now,
         };
         self.services.step(&mut self.tcp, out);
+        self.tls.step(now, &mut self.tcp);
         self.answer_pings();
     }
 
@@ -191,6 +195,7 @@ impl Network {
         let addresses = interfaces.filter_map(|(_, known)| known.slaac.next_deadline());
         let own = [
             self.tcp.next_deadline(),
+            self.tls.next_deadline(),
             self.dhcp.next_deadline(),
             stack.neighbours.next_deadline(),
             stack.reassembly.next_deadline(),

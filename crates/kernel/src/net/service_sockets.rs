@@ -9,6 +9,7 @@ use super::packet::{Endpoint, protocol};
 use super::ports::Ports;
 use super::segment::SegmentSink;
 use super::stream::{ServicePorts, Streams, TcpStreams};
+use super::tls::{TlsPort, TlsStreams};
 use super::udp::{UdpError, UdpSocket};
 use crate::base::fixed::{Full, Vec};
 use crate::base::tenant::Tenant;
@@ -49,6 +50,13 @@ impl Network {
         self.let_in(port)
     }
 
+    /// Listens for TLS connections; the port closes with the service that gets them.
+    pub fn open_tls(&mut self, port: u16, kind: TlsPort) -> Result<(), &'static str> {
+        let opened = self.tls.listen(&mut self.tcp, port, kind);
+        opened.map_err(|_| NOT_OPENED)?;
+        self.let_in(port)
+    }
+
     fn let_in(&mut self, port: u16) -> Result<(), &'static str> {
         let firewall = &mut self.stack.firewall;
         let offered = firewall.offer(Tenant::KERNEL, protocol::TCP, port);
@@ -58,8 +66,11 @@ impl Network {
     /// Nobody comes in there any more. Connections that were accepted stay.
     pub fn close_service(&mut self, services: &mut ServicePorts, port: u16) {
         services.unlisten(&mut self.tcp, port);
+        let tls_port = self.tls.unlisten(&mut self.tcp, port);
         let firewall = &mut self.stack.firewall;
-        firewall.withdraw(Tenant::KERNEL, protocol::TCP, port);
+        for port in tls_port.into_iter().chain([port]) {
+            firewall.withdraw(Tenant::KERNEL, protocol::TCP, port);
+        }
     }
 
     /// Listens for datagrams at a port of the kernel's, and lets the outside in.
@@ -102,13 +113,28 @@ impl Network {
             let route = outlet.borrow_mut().route(Tenant::KERNEL, None, to)?;
             Some(route.source)
         };
-        let mut streams = TcpStreams {
+        let plain = TcpStreams {
             now,
             tcp: &mut self.tcp,
             ports: services,
             source_of: &mut source_of,
         };
+        let mut streams = TlsStreams::new(plain, &mut self.tls);
         work(&mut streams, &mut OutletDatagrams(&outlet));
+    }
+
+    /// The kernel's addresses on its ports, without the link-local ones of IPv6.
+    pub fn addresses(&self) -> impl Iterator<Item = IpAddr> {
+        let interfaces = self.stack.interfaces.iter().map(|(_, known)| known);
+        let own =
+            interfaces.filter(|known| known.tenant == Tenant::KERNEL && known.port().is_some());
+        own.flat_map(|known| {
+            let ipv6 = known.slaac.addresses().map(|own| own.address);
+            let ipv6 = ipv6
+                .filter(|it| !it.is_unicast_link_local())
+                .map(IpAddr::V6);
+            known.ipv4.iter().map(|own| own.address).chain(ipv6)
+        })
     }
 
     /// Does it lead back to this machine?

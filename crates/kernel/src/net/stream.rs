@@ -7,6 +7,7 @@ mod tcp;
 pub use tcp::{ServicePorts, TcpStreams};
 
 use super::packet::Endpoint;
+use super::tls::{Alpn, Protection};
 use crate::base::fixed::{Handle, Vec};
 
 /// What goes from one connection to another at once.
@@ -42,7 +43,7 @@ pub trait Streams {
     fn accept(&mut self, port: u16) -> Option<StreamId>;
 
     /// Gives a connection back to its port for requests until the client says more. Then
-    /// `accept` brings it again, under another id.
+    /// `accept` brings it again, maybe under another id.
     fn park(&mut self, id: StreamId, port: u16);
 
     /// A connection to which something has happened since it was named last. Each audience
@@ -50,6 +51,19 @@ pub trait Streams {
     fn next_news(&mut self) -> Option<StreamId>;
 
     fn connect(&mut self, remote: Endpoint) -> Result<StreamId, ConnectError>;
+
+    /// The same with TLS, if asked for: it is `Connecting` until the server is authenticated.
+    fn connect_with(
+        &mut self,
+        remote: Endpoint,
+        protection: &Protection,
+        _alpn: Alpn,
+    ) -> Result<StreamId, ConnectError> {
+        match protection {
+            Protection::None => self.connect(remote),
+            _ => Err(ConnectError::Unreachable),
+        }
+    }
 
     fn state(&self, id: StreamId) -> StreamState;
 

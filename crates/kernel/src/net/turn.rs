@@ -21,7 +21,7 @@ const BUFFER_BYTES_MOST: u64 = 32 << 20;
 
 pub const ENTRY: Entry = Entry {
     commands: super::commands::ROWS,
-    limits: &[super::stations::OWN],
+    limits: &[super::stations::OWN, super::tls::OWN],
     ..Entry::of(|around| Box::new(Network::new(setup(around))))
 };
 
@@ -72,6 +72,7 @@ impl Subsystem for Network {
 
     fn send(&mut self, around: &mut Around) {
         let now = around.now();
+        self.tls.start_jobs(&mut self.tcp, around);
         self.transmit(now, &mut around.machine, &mut around.handlers);
     }
 
@@ -81,9 +82,11 @@ impl Subsystem for Network {
 
     fn visit_usages(&self, _: &Around, visit: &mut dyn FnMut(&Usage)) {
         Network::visit_usages(self, visit);
+        self.tls.visit_usages(visit);
     }
 
     fn visit_measurements(&self, _: &Around, visit: &mut Visit<'_>) {
         Network::visit_measurements(self, visit);
+        self.tls.counters.visit(&[], visit);
     }
 }

@@ -24,7 +24,7 @@ pub const ROWS: Rows = &[command(
     Group::Network,
     "lb",
     "balance TCP connections over several servers",
-    "Options of create: --algorithm roundrobin|leastconn|source|random, --check tcp|none|/PATH, --expect TEXT in the answer to that path, --interval TIME, --rise COUNT, --fall COUNT, --slow-start TIME, --stick TIME, --timeout TIME, --send-proxy v2. Option of add: --weight 1..100.",
+    "Options of create: --algorithm roundrobin|leastconn|source|random, --check tcp|none|/PATH, --expect TEXT in the answer to that path, --interval TIME, --rise COUNT, --fall COUNT, --slow-start TIME, --stick TIME, --timeout TIME, --send-proxy v2, --listen tcp|tls, --tls NAME|cluster to the servers, --alpn h2|http/1.1|h2,http/1.1. Option of add: --weight 1..100.",
     actions! {
         "status" [] "list load balancers", LOOK, look(status);
         "show" [NAME] "show a load balancer's servers", LOOK, look(show);

@@ -20,6 +20,7 @@ use crate::net::network::Network;
 use crate::net::packet::Endpoint;
 use crate::net::stream::{ServicePorts, Streams};
 use crate::net::tcp::Audience;
+use crate::net::tls::TlsPort;
 use crate::subsystem::Failure;
 use alloc::vec::Vec;
 
@@ -98,7 +99,11 @@ impl Balancers {
             self.refused += 1;
             return Err("too many load balancers: 8 are possible; delete one".into());
         }
-        let opened = network.open_port(&mut self.ports, port, BACKLOG);
+        settings.check_tls()?;
+        let opened = match settings.terminates_tls {
+            true => network.open_tls(port, TlsPort::Alone(settings.alpn)),
+            false => network.open_port(&mut self.ports, port, BACKLOG),
+        };
         opened.map_err(|why| Failure::new(format_args!("port {port}: {why}")))?;
         self.numbers += 1;
         self.all.push(Balancer {

@@ -108,7 +108,7 @@ impl Session {
             return Some(self.end(streams));
         };
         let address = group.get(backend)?.address;
-        match streams.connect(address) {
+        match streams.connect_with(address, &group.rules.protection, balancer.settings.alpn) {
             Ok(server) => self.stage = Stage::Connecting(Link { server, backend }, now),
             Err(ConnectError::Unreachable) => {
                 self.try_another(now, backend, "network is unreachable", balancer);

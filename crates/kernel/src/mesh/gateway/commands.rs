@@ -26,7 +26,7 @@ pub const ROWS: Rows = &[command(
     Group::Network,
     "mesh",
     "route HTTP requests to services, the same way on every node",
-    "Every node accepts requests on port 8000. Options of set: --algorithm roundrobin|leastconn|source|random, --hash HEADER, --check tcp|none|/PATH, --expect TEXT, --interval TIME, --rise COUNT, --fall COUNT, --slow-start TIME, --stick TIME, --timeout TIME, --rate REQUESTS a second. Options of route: --host HOST, --path PATH, --header NAME=VALUE, --to SERVICE=SHARE, the last two repeatedly. Option of register: --weight 1..100.",
+    "Every node accepts requests on port 8000, and with TLS on 8443. Options of set: --algorithm roundrobin|leastconn|source|random, --hash HEADER, --check tcp|none|/PATH, --expect TEXT, --interval TIME, --rise COUNT, --fall COUNT, --slow-start TIME, --stick TIME, --timeout TIME, --tls NAME|cluster, --rate REQUESTS a second. Options of route: --host HOST, --path PATH, --header NAME=VALUE, --to SERVICE=SHARE, the last two repeatedly. Option of register: --weight 1..100.",
     actions! {
         "status" [] "list services", LOOK, look(status);
         "show" [SERVICE] "show the instances of a service", LOOK, look(show);

@@ -43,6 +43,8 @@ limits! {
 
 /// Where every node takes requests for services.
 pub const MESH_PORT: u16 = 8000;
+/// The same with TLS.
+const MESH_TLS_PORT: u16 = 8443;
 /// The list of events that TCP keeps for the mesh.
 const AUDIENCE: Audience = 2;
 /// New requests in a tick, so that the old ones are served as well.

@@ -15,6 +15,7 @@ use crate::mesh::pipe::Pipe;
 use crate::mesh::sessions::{self, Next};
 use crate::net::http::Status;
 use crate::net::stream::{ConnectError, StreamId, StreamState, Streams};
+use crate::net::tls::Alpn;
 use alloc::vec::Vec;
 use core::net::{IpAddr, Ipv4Addr};
 
@@ -198,7 +199,11 @@ impl Session {
         };
         let address = service.group.get(backend)?.address;
         let idle = around.idle.take((service.number, backend), streams);
-        let server = idle.map_or_else(|| streams.connect(address), Ok);
+        let protection = &service.group.rules.protection;
+        let server = idle.map_or_else(
+            || streams.connect_with(address, protection, Alpn::Http1),
+            Ok,
+        );
         match server {
             Ok(server) => {
                 let link = Link {

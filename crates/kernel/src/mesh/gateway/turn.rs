@@ -1,6 +1,6 @@
 //! The mesh's turn in a tick, and its entry in the roster.
 
-use super::{Gateway, INSTANCES_MAX, MESH_PORT, ROUTES_MAX, SERVICES_MAX};
+use super::{Gateway, INSTANCES_MAX, MESH_PORT, MESH_TLS_PORT, ROUTES_MAX, SERVICES_MAX};
 use crate::base::fixed::Text;
 use crate::base::log::Level;
 use crate::base::measurement::Visit;
@@ -9,6 +9,7 @@ use crate::base::time::{Duration, Instant};
 use crate::cluster::database::Database;
 use crate::cluster::store::state::SERVICES;
 use crate::net::network::Network;
+use crate::net::tls::{Alpn, TlsPort};
 use crate::subsystem::{Around, Entry, Subsystem};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -51,12 +52,13 @@ impl Gateway {
         if !is_wanted {
             return network.close_service(&mut self.ports, MESH_PORT);
         }
-        if let Err(why) = network.open_service(&mut self.ports, MESH_PORT, IDLE_TIME) {
-            around.note(
-                Level::Error,
-                "mesh",
-                format_args!("port {MESH_PORT}: {why}"),
-            );
+        let plain = network.open_service(&mut self.ports, MESH_PORT, IDLE_TIME);
+        let opened = plain.map_err(|why| (MESH_PORT, why)).and_then(|()| {
+            let tls = network.open_tls(MESH_TLS_PORT, TlsPort::Beside(MESH_PORT, Alpn::Http1));
+            tls.map_err(|why| (MESH_TLS_PORT, why))
+        });
+        if let Err((port, why)) = opened {
+            around.note(Level::Error, "mesh", format_args!("port {port}: {why}"));
         }
     }
 

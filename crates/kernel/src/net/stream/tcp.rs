@@ -14,7 +14,7 @@ use core::net::IpAddr;
 pub struct ServicePorts {
     listeners: Map<u16, ListenerId, TCP_LISTENERS_MAX>,
     /// Who hears of connections that come to these ports, or begin here.
-    audience: Audience,
+    pub audience: Audience,
 }
 
 impl ServicePorts {
@@ -41,6 +41,10 @@ impl ServicePorts {
     ) -> Result<(), TcpError> {
         let listener = tcp.listen_for_requests(Tenant::KERNEL, None, port, patience)?;
         self.keep(port, listener)
+    }
+
+    pub fn is_open(&self, port: u16) -> bool {
+        self.listeners.get(&port).is_some()
     }
 
     fn keep(&mut self, port: u16, listener: ListenerId) -> Result<(), TcpError> {

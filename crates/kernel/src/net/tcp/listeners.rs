@@ -172,6 +172,7 @@ impl Listeners {
             port: listener.port,
             waiting: listener.waiting.count(),
             backlog: listener.backlog,
+            patience: listener.patience,
             hung_up: listener.hung_up,
         })
     }

@@ -152,6 +152,8 @@ pub struct ListenerView {
     /// Connections that wait to be accepted.
     pub waiting: usize,
     pub backlog: usize,
+    /// Set for a server that speaks second: how long a silent connection is kept for it.
+    pub patience: Option<Duration>,
     /// Connections that said nothing for too long.
     pub hung_up: u64,
 }

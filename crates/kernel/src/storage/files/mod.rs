@@ -12,6 +12,7 @@ mod cache;
 mod commit;
 mod draft;
 mod error;
+mod file_work;
 pub mod listing;
 mod locate;
 mod overlay;
@@ -29,6 +30,7 @@ mod work;
 
 pub use draft::FreshVolume;
 pub use error::{FileError, Unusable};
+pub use file_work::FileWork;
 pub use view::{FilesState, FilesView};
 pub use wish::{Act, LIMIT, Wish};
 
@@ -156,6 +158,10 @@ impl Files {
             is_unsafe: false,
         });
         self.has_more = true;
+    }
+
+    pub const fn is_mounted(&self) -> bool {
+        matches!(self.state, State::Mounted(_))
     }
 
     pub const fn is_mounting(&self) -> bool {

@@ -1,6 +1,5 @@
 //! Brings a program from the disk, and has another core check it.
 
-use super::file_work::FileWork;
 use super::images::path_of;
 use super::program::{Program, Trouble};
 use crate::base::digest::{Digest, sha256};
@@ -8,6 +7,7 @@ use crate::base::job::Order;
 use crate::base::time::{Duration, Instant};
 use crate::storage::Storage;
 use crate::storage::files::Act;
+use crate::storage::files::FileWork;
 use crate::subsystem::{Answer, Around};
 
 /// The largest program that is taken; compilers of common languages write some hundred kilobytes.

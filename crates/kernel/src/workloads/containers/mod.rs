@@ -10,7 +10,6 @@ mod commands;
 mod compiler;
 mod compose;
 mod container;
-mod file_work;
 mod follow;
 mod image_commands;
 mod images;

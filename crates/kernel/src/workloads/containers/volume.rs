@@ -3,9 +3,9 @@
 //! Each file is written whole, and what was removed goes last. So a program that writes a new file and gives it the name
 //! of the old one finds one of the two after a power cut.
 
-use super::file_work::FileWork;
 use crate::base::time::{Duration, Instant};
 use crate::storage::fat::FatError;
+use crate::storage::files::FileWork;
 use crate::storage::files::{Act, Files, listing};
 use crate::workloads::name::Name;
 use crate::workloads::wasi::{Content, Errno, Kept, NodeId, Tree};

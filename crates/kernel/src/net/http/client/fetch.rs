@@ -15,6 +15,7 @@ use crate::limits::{HTTP_FETCH_SHOWN_BYTES, HTTP_HEADER_BYTES_MAX};
 use crate::net::dns::HostLookup;
 use crate::net::packet::Endpoint;
 use crate::net::stream::{ConnectError, StreamId, StreamState};
+use crate::net::tls::Alpn;
 use alloc::boxed::Box;
 use alloc::string::String;
 use core::net::IpAddr;
@@ -220,7 +221,10 @@ impl Fetch {
         self.facts.looked_up = around.now.since(self.began);
         self.progress = around.now;
         let port = self.facts.url.port;
-        let stream = around.streams.connect(Endpoint { address, port });
+        let (server, protection) = (Endpoint { address, port }, self.facts.url.protection());
+        let stream = around
+            .streams
+            .connect_with(server, &protection, Alpn::Http1);
         self.phase = Phase::Connecting(stream.map_err(|error| match error {
             ConnectError::Full => FetchError::ConnectionsFull,
             ConnectError::Unreachable => FetchError::NotConnected(NO_ROUTE),

@@ -257,7 +257,7 @@ fn redirects_are_followed_and_counted() {
         rig.result().unwrap().unwrap_err(),
         FetchError::TooManyRedirects
     );
-    for bad in ["https://192.0.2.1/", "ftp://x/"] {
+    for bad in ["https://a@b/", "ftp://x/"] {
         let answer = format!("HTTP/1.1 301 Moved\r\nLocation: {bad}\r\n\r\n");
         let (result, _) = fetch(&answer, 1000, false);
         assert!(
@@ -337,7 +337,6 @@ fn addresses_are_read_as_people_type_them() {
     for bad in [
         "",
         "http://",
-        "https://x/",
         "ftp://x",
         "http://a b/",
         "http://u:p@x/",

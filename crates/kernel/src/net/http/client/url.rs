@@ -1,14 +1,12 @@
-//! A URL of the form `http://HOST:PORT/PATH?QUERY` (RFC 3986).
+//! A URL of the form `http[s]://HOST:PORT/PATH?QUERY` (RFC 3986).
 
 use crate::limits::HTTP_URL_MAX;
 use crate::net::dns::Name;
+use crate::net::tls::Protection;
 use alloc::boxed::Box;
-use alloc::string::String;
+use alloc::string::{String, ToString};
 use core::fmt;
 use core::net::{IpAddr, Ipv4Addr, Ipv6Addr};
-
-const DEFAULT_PORT: u16 = 80;
-const NOT_HTTPS: &str = "https is not supported; use http://";
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Host {
@@ -18,6 +16,7 @@ pub enum Host {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Url {
+    pub is_https: bool,
     pub host: Host,
     pub port: u16,
     /// With the query; begins with a slash.
@@ -33,11 +32,11 @@ impl Url {
         if !text.bytes().all(|byte| byte.is_ascii_graphic()) {
             return Err("a URL has no spaces and only ASCII characters; escape others as %20");
         }
-        let rest = match text.split_once("://") {
-            Some((scheme, rest)) if scheme.eq_ignore_ascii_case("http") => rest,
-            Some((scheme, _)) if scheme.eq_ignore_ascii_case("https") => return Err(NOT_HTTPS),
-            Some(_) => return Err("unsupported scheme; only http:// can be fetched"),
-            None => text,
+        let (is_https, rest) = match text.split_once("://") {
+            Some((scheme, rest)) if scheme.eq_ignore_ascii_case("http") => (false, rest),
+            Some((scheme, rest)) if scheme.eq_ignore_ascii_case("https") => (true, rest),
+            Some(_) => return Err("unsupported scheme; use http:// or https://"),
+            None => (false, text),
         };
         let rest = rest.split('#').next().unwrap_or_default();
         let end = rest.find(['/', '?']).unwrap_or(rest.len());
@@ -45,13 +44,14 @@ impl Url {
         if authority.contains('@') {
             return Err("a user name and password are not supported");
         }
-        let (host, port) = split_port(authority)?;
+        let (host, port) = split_port(authority, default_port(is_https))?;
         let mut whole = String::new();
         if !path.starts_with('/') {
             whole.push('/');
         }
         whole.push_str(path);
         Ok(Self {
+            is_https,
             host: parse_host(host).ok_or("the host is neither a name nor an address")?,
             port,
             path: whole.into(),
@@ -66,13 +66,30 @@ impl Url {
         }
     }
 
+    /// How the connection to its server is protected.
+    pub fn protection(&self) -> Protection {
+        match &self.host {
+            _ if !self.is_https => Protection::None,
+            Host::Address(address) => Protection::Tls(address.to_string().into()),
+            Host::Name(name) => Protection::Tls(name.to_string().into()),
+        }
+    }
+
+    const fn scheme(&self) -> &'static str {
+        if self.is_https { "https" } else { "http" }
+    }
+
     /// Where an answer sends its receiver (RFC 9110, 10.2.2).
     pub fn join(&self, location: &str) -> Result<Self, &'static str> {
         if location.contains("://") {
-            return Self::parse(location);
+            let next = Self::parse(location)?;
+            return match self.is_https && !next.is_https {
+                true => Err("it leads from https to http"),
+                false => Ok(next),
+            };
         }
-        if let Some(other) = location.strip_prefix("//") {
-            return Self::parse(other);
+        if location.starts_with("//") {
+            return Self::parse(&alloc::format!("{}:{location}", self.scheme()));
         }
         let own = self.path.split('?').next().unwrap_or_default();
         let folder = own.rfind('/').map_or("/", |slash| &own[..=slash]);
@@ -111,7 +128,7 @@ impl fmt::Display for Authority<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.host.fmt(f)?;
         match self.0.port {
-            DEFAULT_PORT => Ok(()),
+            port if port == default_port(self.0.is_https) => Ok(()),
             port => write!(f, ":{port}"),
         }
     }
@@ -119,14 +136,18 @@ impl fmt::Display for Authority<'_> {
 
 impl fmt::Display for Url {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "http://{}{}", Authority(self), self.path)
+        write!(f, "{}://{}{}", self.scheme(), Authority(self), self.path)
     }
 }
 
-fn split_port(authority: &str) -> Result<(&str, u16), &'static str> {
+const fn default_port(is_https: bool) -> u16 {
+    if is_https { 443 } else { 80 }
+}
+
+fn split_port(authority: &str, default: u16) -> Result<(&str, u16), &'static str> {
     let after_brackets = authority.rfind(']').map_or(0, |at| at + 1);
     let Some(colon) = authority[after_brackets..].rfind(':') else {
-        return Ok((authority, DEFAULT_PORT));
+        return Ok((authority, default));
     };
     let (host, port) = authority.split_at(after_brackets + colon);
     let port = port[1..].parse().ok().filter(|port| *port != 0);

@@ -1,7 +1,7 @@
-//! A file that the subsystem itself reads or writes, a piece in each step.
+//! A file that a subsystem reads or writes, a piece in each step.
 
+use super::{Act, Files, Wish};
 use crate::base::file_sink::{FileId, FileSink};
-use crate::storage::files::{Act, Files, Wish};
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
@@ -32,6 +32,10 @@ impl FileWork {
         let wish = Wish::new(path, act).map_err(|error| error.to_string())?;
         let id = files.start(wish, None)?;
         Ok(Self { id, kind })
+    }
+
+    pub fn give_up(self, files: &mut Files) {
+        files.forget(self.id);
     }
 
     /// What was read, once it is whole, or nothing, once what was written is safe.

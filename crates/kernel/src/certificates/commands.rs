@@ -1,0 +1,116 @@
+//! `tls`: connections, certificates and the authority.
+
+use super::Certificates;
+use super::bundle::Bundle;
+use crate::base::digest::Hex;
+use crate::base::report::Report;
+use crate::base::time::Duration;
+use crate::base::wall_time::WallTime;
+use crate::net::network::Network;
+use crate::subsystem::*;
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+use rayos_tls::Certificate;
+
+/// Longer than two loads wait for a disk.
+const PATIENCE: Duration = Duration::from_secs(15);
+
+pub const AUTHORITY_ROUTE: Route = Route {
+    path: "/ca.pem",
+    line: "tls authority | text",
+    content_type: "application/x-pem-file",
+};
+
+pub const ROWS: Rows = &[command(
+    Group::Network,
+    "tls",
+    "show TLS connections, and manage certificates",
+    "A certificate is a file tls/NAME.pem or tls/NAME.crt with its chain; its key is in the same file or in tls/NAME.key. tls/roots.pem adds trusted authorities. Without files, the node uses a certificate from the cluster's own authority.",
+    actions! {
+        "status" [] "show ports, connections and handshakes", LOOK, look(status);
+        "certificates" [] "list the certificates that this node presents", LOOK, ask(certificates);
+        "authority" [] "print the root certificate of the cluster's authority", LOOK, ask(authority);
+        "reload" [] "read the files again and renew the node's key; connections stay open", ADMINISTER, change(reload);
+    },
+)];
+
+fn status(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
+    let tls = &around.get::<Network>().tls;
+    let ports: Vec<_> = tls.ports().map(|port| port.to_string()).collect();
+    let failure = tls.last_failure.map(|(peer, why)| format!("{peer}: {why}"));
+    report
+        .fields("tls")
+        .text("ports", &ports.join(" "))
+        .value("connections", tls.connections())
+        .counters(&tls.counters)
+        .text("last_failure", failure.as_deref().unwrap_or("none"));
+    Ok(())
+}
+
+fn certificates(_: &Call<'_>, _: &mut Around, _: &mut Report) -> Result<Then, Failure> {
+    Ok(with_bundle(false, |bundle, report| {
+        let mut table = report.table("certificates", columns![source key expires names]);
+        let mut row = |source: &str, certificate: &Certificate, names: &[String]| {
+            let expires =
+                WallTime::from_nanos(certificate.expires_unix_secs.saturating_mul(1_000_000_000));
+            let (expires, names) = (expires.text(), names.join(" "));
+            table.row(cells! { source, certificate.key_kind, expires.as_str(), names.as_str() });
+        };
+        row("authority", &bundle.config.identity, &bundle.facts.names);
+        for (file, certificate) in &bundle.files {
+            row(file, certificate, &certificate.names);
+        }
+        report
+            .fields("authority")
+            .text("name", bundle.authority.name())
+            .text("sha256", &Hex(&bundle.authority.fingerprint()).to_string())
+            .text("secret", bundle.origin)
+            .value("other_roots", bundle.roots.count());
+        for problem in &bundle.problems {
+            report.text_again("problems").line(problem.as_str());
+        }
+        Ok(())
+    }))
+}
+
+fn authority(_: &Call<'_>, _: &mut Around, _: &mut Report) -> Result<Then, Failure> {
+    Ok(with_bundle(false, |bundle, report| {
+        for line in bundle.authority.pem().lines() {
+            report.text_again("").line(line);
+        }
+        Ok(())
+    }))
+}
+
+fn reload(_: &Call<'_>, _: &mut Around, _: &mut Report) -> Result<Then, Failure> {
+    Ok(with_bundle(true, |bundle, report| {
+        if let Some(problem) = bundle.problems.first() {
+            return Err(problem.into());
+        }
+        let count = bundle.files.len();
+        report.text("").line(format_args!(
+            "renewed the node's certificate; loaded {count} from files"
+        ));
+        Ok(())
+    }))
+}
+
+/// Shows what is loaded, after loading it if that is due or asked for.
+fn with_bundle(is_reload: bool, show: fn(&Bundle, &mut Report) -> Result<(), Failure>) -> Then {
+    Then::wait(PATIENCE, async move |mut cx| {
+        let (reply, answer) = question();
+        cx.with(
+            |around, _| match around.get::<Certificates>().current(around) {
+                Some(bundle) if !is_reload => reply.send(Ok(bundle)),
+                _ => {
+                    let asking = &mut around.get_mut::<Certificates>().asking;
+                    asking.retain(|it| !it.is_abandoned());
+                    asking.push(reply);
+                }
+            },
+        );
+        let bundle = answer.await??;
+        cx.show(|report| show(&bundle, report))
+    })
+}

@@ -1,0 +1,140 @@
+//! Reads the directory `tls`, and saves the secret of a single node's authority.
+
+use super::{TLS_FILES_BYTES_MAX, TLS_FILES_MAX};
+use crate::base::digest::Hex;
+use crate::base::time::{Duration, Instant};
+use crate::storage::Storage;
+use crate::storage::fat::FatError;
+use crate::storage::files::{Act, FileWork, Files, listing};
+use alloc::collections::{BTreeMap, VecDeque};
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+
+pub const DIRECTORY: &str = "tls";
+pub const SECRET_FILE: &str = "authority.secret";
+const ENDINGS: [&str; 3] = [".pem", ".crt", ".key"];
+/// When it is tried again while the disk or its files are busy.
+const AGAIN: Duration = Duration::from_millis(10);
+/// Handshakes wait meanwhile, and a node with a stuck disk must stay reachable.
+const PATIENCE: Duration = Duration::from_secs(5);
+
+/// The contents of files by their names in lower case; or why a file, or all of them, cannot be read.
+pub type Directory = Result<BTreeMap<String, Result<Vec<u8>, String>>, String>;
+
+pub struct Reader {
+    steps: VecDeque<Step>,
+    work: Option<FileWork>,
+    found: BTreeMap<String, Result<Vec<u8>, String>>,
+    /// What is saved if the directory has no secret.
+    secret: Option<Vec<u8>>,
+    bytes_left: usize,
+    began: Instant,
+    next_at: Instant,
+}
+
+enum Step {
+    List,
+    Read(String),
+    MakeDirectory,
+    Save(Vec<u8>),
+}
+
+impl Reader {
+    pub fn new(now: Instant, secret: Option<[u8; 32]>) -> Self {
+        Self {
+            steps: [Step::List].into(),
+            work: None,
+            found: BTreeMap::new(),
+            secret: secret.map(|it| format!("{}\n", Hex(&it)).into_bytes()),
+            bytes_left: TLS_FILES_BYTES_MAX,
+            began: now,
+            next_at: now,
+        }
+    }
+
+    pub const fn next_deadline(&self) -> Instant {
+        self.next_at
+    }
+
+    /// The directory, once all of it is read.
+    pub fn step(&mut self, now: Instant, storage: &mut Storage) -> Option<Directory> {
+        self.next_at = now + AGAIN;
+        if now.since(self.began) >= PATIENCE {
+            if let Some(work) = self.work.take() {
+                work.give_up(&mut storage.files);
+            }
+            return Some(Err("the disk does not answer".into()));
+        }
+        if !storage.files.is_mounted() && self.work.is_none() {
+            return (!storage.is_preparing()).then(|| Err(Files::NO_DISK.into()));
+        }
+        while let Some(step) = self.steps.front() {
+            let work = self
+                .work
+                .take()
+                .map_or_else(|| self.start(step, &mut storage.files), Ok);
+            let result = match work {
+                Ok(work) => self.work.insert(work).step(&mut storage.files)?,
+                Err(why) if why == Files::BUSY => return None,
+                Err(why) => Err(why),
+            };
+            self.work = None;
+            if let Err(why) = self.on_done(result) {
+                return Some(Err(why));
+            }
+        }
+        Some(Ok(core::mem::take(&mut self.found)))
+    }
+
+    fn start(&self, step: &Step, files: &mut Files) -> Result<FileWork, String> {
+        let path = |name: &str| format!("{DIRECTORY}/{name}");
+        match step {
+            Step::List => FileWork::read(files, DIRECTORY, Act::List, self.bytes_left),
+            Step::Read(name) => FileWork::read(files, &path(name), Act::Send, self.bytes_left),
+            Step::MakeDirectory => {
+                FileWork::write(files, DIRECTORY, Act::MakeDirectory, Vec::new())
+            }
+            Step::Save(secret) => {
+                FileWork::write(files, &path(SECRET_FILE), Act::Receive, secret.clone())
+            }
+        }
+    }
+
+    fn on_done(&mut self, result: Result<Vec<u8>, String>) -> Result<(), String> {
+        match self.steps.pop_front() {
+            Some(Step::List) if result == Err(FatError::NotFound.to_string()) => {
+                if let Some(secret) = self.secret.take() {
+                    self.steps.extend([Step::MakeDirectory, Step::Save(secret)]);
+                }
+            }
+            Some(Step::List) => self.plan(&result?)?,
+            Some(Step::Read(name)) => {
+                self.bytes_left -= result.as_ref().map_or(0, Vec::len);
+                self.found.insert(name, result);
+            }
+            Some(Step::Save(secret)) => {
+                self.found
+                    .insert(SECRET_FILE.into(), result.map(|_| secret));
+            }
+            Some(Step::MakeDirectory) | None => drop(result?),
+        }
+        Ok(())
+    }
+
+    fn plan(&mut self, rows: &[u8]) -> Result<(), String> {
+        for row in listing::rows(rows).filter(|row| !row.is_directory) {
+            let name = row.name.to_ascii_lowercase();
+            if name == SECRET_FILE && self.secret.take().is_some() {
+                self.steps.push_front(Step::Read(name));
+            } else if ENDINGS.iter().any(|ending| name.ends_with(ending)) {
+                self.steps.push_back(Step::Read(name));
+            }
+            if self.steps.len() > TLS_FILES_MAX {
+                return Err(format!("more than {TLS_FILES_MAX} files; remove some"));
+            }
+        }
+        self.steps.extend(self.secret.take().map(Step::Save));
+        Ok(())
+    }
+}

@@ -1,0 +1,250 @@
+//! One TLS connection: moves its records from and to TCP.
+//!
+//! Invariants: nothing is decrypted while the user has bytes to read, and nothing is encrypted while TCP has not taken
+//! the last record. So a slow side slows the other down, and a connection holds about a record each way.
+
+use super::framing::Framing;
+use super::handshakes::Turn;
+use super::{PATIENCE, TLS_BYTES_A_TICK, Tick};
+use crate::base::time::{Duration, Instant};
+use crate::net::fairness::Client;
+use crate::net::packet::Endpoint;
+use crate::net::stream::{StreamId, StreamState};
+use crate::net::tcp::{Audience, Tcp};
+use alloc::boxed::Box;
+use alloc::vec::Vec;
+use rayos_tls::{Buffers, Connection, Role, TlsError};
+
+/// rustls takes handshake messages of 64 KiB; the rest is for the headers of their records.
+const INCOMING_BYTES_MAX: usize = 96 * 1024;
+/// What a record costs besides its bytes, so that a flood of empty ones uses up a tick as well.
+const RECORD_COST_BYTES: usize = 512;
+/// An estimate of what rustls holds for a connection: keys, state, the peer's certificate.
+const STATE_BYTES: usize = 4096;
+/// What a connection may encrypt in a tick, and in a tick in which others have used up the budget.
+const SHARE_BYTES: usize = 64 * 1024;
+pub const SMALL_SHARE_BYTES: usize = 4096;
+
+pub type Reason = &'static str;
+
+pub enum Stage {
+    /// The handshake waits for the peer or for a worker. Its first job creates the connection.
+    Handshake(Option<Box<Connection>>),
+    /// A job has the connection.
+    Computing,
+    /// Between nodes: the client names a port, and the server says whether it is open.
+    Forwarding(Box<Connection>),
+    Open(Box<Connection>),
+    /// With a reason, unless it was aborted.
+    Failed(Option<Reason>),
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Owner {
+    /// It is new or parked, and has nothing for its service yet.
+    Port,
+    /// It waits to be accepted.
+    Backlog,
+    User(Audience),
+    /// It was released, and its last record is not with TCP yet.
+    Nobody,
+}
+
+/// Where a connection leads.
+#[derive(Clone, Copy, Default)]
+pub struct Service {
+    pub port: u16,
+    /// Set for a server that speaks second: how long a silent client is kept.
+    pub patience: Option<Duration>,
+}
+
+pub struct Link {
+    pub id: StreamId,
+    pub peer: Endpoint,
+    pub role: Role,
+    pub stage: Stage,
+    pub owner: Owner,
+    pub service: Service,
+    pub buffers: Buffers,
+    pub began: Instant,
+    /// When bytes were last read or written.
+    pub moved: Instant,
+    pub deadline: Option<Instant>,
+    /// Its user has not taken the last news yet.
+    pub is_in_news: bool,
+    /// TCP's connection is over; what it brought can still be read.
+    pub is_over: bool,
+    pub is_finished: bool,
+    framing: Framing,
+    /// Bytes of `buffers.plain` that were consumed.
+    consumed: usize,
+    /// The number of a tick, and what may still be encrypted in it.
+    share: (u64, usize),
+}
+
+impl Link {
+    pub fn new(
+        now: Instant,
+        (id, peer): (StreamId, Endpoint),
+        role: Role,
+        owner: Owner,
+        service: Service,
+    ) -> Self {
+        Self {
+            id,
+            peer,
+            role,
+            stage: Stage::Handshake(None),
+            owner,
+            service,
+            buffers: Buffers::default(),
+            began: now,
+            moved: now,
+            deadline: Some(now + PATIENCE),
+            is_in_news: false,
+            is_over: false,
+            is_finished: false,
+            framing: Framing::default(),
+            consumed: 0,
+            share: (0, 0),
+        }
+    }
+
+    /// Its place among those that wait for a worker.
+    pub fn turn(&self) -> Turn {
+        (Client::of(self.peer.address), self.began, self.id)
+    }
+
+    pub fn bytes(&self) -> usize {
+        let state = match self.stage {
+            Stage::Handshake(None) | Stage::Failed(_) => 0,
+            _ => STATE_BYTES,
+        };
+        let buffers = &self.buffers;
+        let held = [&buffers.incoming, &buffers.plain, &buffers.outgoing].map(Vec::capacity);
+        size_of::<Self>() + state + held.iter().sum::<usize>()
+    }
+
+    pub fn state(&self) -> StreamState {
+        match self.stage {
+            Stage::Handshake(_) | Stage::Computing | Stage::Forwarding(_) => {
+                StreamState::Connecting
+            }
+            Stage::Failed(_) => StreamState::Gone,
+            Stage::Open(_) if self.is_over => StreamState::Gone,
+            Stage::Open(_) if self.buffers.is_ended && self.plain().is_empty() => {
+                StreamState::Ended
+            }
+            Stage::Open(_) => StreamState::Open,
+        }
+    }
+
+    pub fn plain(&self) -> &[u8] {
+        self.buffers.plain.get(self.consumed..).unwrap_or_default()
+    }
+
+    pub fn consume(&mut self, count: usize) {
+        self.consumed += count;
+        if self.plain().is_empty() {
+            (self.buffers.plain, self.consumed) = (Vec::new(), 0);
+        }
+    }
+
+    /// Takes bytes from TCP up to the end of a record. Has it reached that?
+    pub fn pull(&mut self, tcp: &mut Tcp, tick: &mut Tick) -> Result<bool, Reason> {
+        loop {
+            let bytes = tcp.readable(self.id);
+            if bytes.is_empty() {
+                return Ok(false);
+            }
+            let count = self.framing.take(bytes).ok_or(TlsError::NotTls.text())?;
+            let incoming = &mut self.buffers.incoming;
+            if incoming.len() + count > INCOMING_BYTES_MAX {
+                return Err("a TLS handshake message is too long");
+            }
+            incoming.try_reserve(count).map_err(|_| "out of memory")?;
+            incoming.extend_from_slice(&bytes[..count]);
+            tcp.consume(self.id, count);
+            tick.decrypted += count;
+            if self.framing.is_between_records() {
+                tick.decrypted += RECORD_COST_BYTES;
+                return Ok(true);
+            }
+        }
+    }
+
+    /// Has TCP brought its last byte?
+    pub fn is_drained(&self, tcp: &Tcp) -> bool {
+        let status = tcp.status(self.id);
+        status.is_none_or(|it| it.is_end_of_stream || it.end.is_some())
+            && tcp.readable(self.id).is_empty()
+    }
+
+    /// Decrypts until there is something to read. False if it has to go on in the next tick.
+    pub fn fill(&mut self, tcp: &mut Tcp, tick: &mut Tick) -> Result<bool, Reason> {
+        let before = tick.decrypted;
+        while self.plain().is_empty() && !self.buffers.is_ended {
+            // The user of a connection that is gone takes an empty read for the end, so that one cannot wait.
+            if self.is_over && tick.decrypted - before >= TLS_BYTES_A_TICK {
+                return Err(TlsError::Protocol.text());
+            }
+            if !self.is_over && tick.decrypted >= TLS_BYTES_A_TICK {
+                return Ok(false);
+            }
+            if self.pull(tcp, tick)? {
+                self.with(Connection::receive)?;
+            } else if !self.is_drained(tcp) {
+                break;
+            } else if self.framing.is_between_records() {
+                // Many peers close without `close_notify`; Go and nginx take that for the end, too.
+                self.buffers.is_ended = true;
+            } else {
+                return Err("the connection ended inside a TLS record");
+            }
+        }
+        self.is_over = tcp.status(self.id).is_none_or(|it| it.end.is_some());
+        Ok(true)
+    }
+
+    /// Works with the connection, if its handshake is done.
+    pub fn with(
+        &mut self,
+        work: impl FnOnce(&mut Connection, &mut Buffers) -> Result<(), TlsError>,
+    ) -> Result<(), Reason> {
+        match &mut self.stage {
+            Stage::Forwarding(connection) | Stage::Open(connection) => {
+                work(connection, &mut self.buffers).map_err(TlsError::text)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// What it may still encrypt in this tick.
+    pub fn share(&self, tick: &Tick) -> usize {
+        let is_writable =
+            matches!(self.stage, Stage::Open(_)) && !self.is_finished && !self.is_over;
+        match self.share {
+            _ if !is_writable || !self.buffers.outgoing.is_empty() => 0,
+            (number, left) if number == tick.number => left,
+            _ if tick.encrypted < TLS_BYTES_A_TICK => SHARE_BYTES,
+            _ => SMALL_SHARE_BYTES,
+        }
+    }
+
+    pub fn spend(&mut self, count: usize, tick: &mut Tick) {
+        self.share = (tick.number, self.share(tick).saturating_sub(count));
+        self.moved = tick.now;
+        tick.encrypted += count;
+    }
+
+    /// Gives TCP what is encrypted, and the end of the stream behind it.
+    pub fn push(&mut self, tcp: &mut Tcp) {
+        let outgoing = &mut self.buffers.outgoing;
+        if !outgoing.is_empty() {
+            *outgoing = outgoing[tcp.write(self.id, outgoing)..].to_vec();
+        }
+        if outgoing.is_empty() && self.is_finished {
+            tcp.shutdown(self.id);
+        }
+    }
+}

@@ -1,0 +1,140 @@
+//! TLS 1.3 between TCP and the services that use `Streams`.
+//!
+//! A TLS port hands its connections to the service of another port once their handshake is done, so servers need not
+//! know of TLS. A connection keeps the id that TCP gave it.
+//!
+//! Limits: `TLS_BYTES_MAX`, `TLS_JOBS_MAX`, `TLS_BYTES_A_TICK`, and TCP's connections.
+//! Invariants: handshakes are computed in jobs, never in the control loop; nothing that a service writes to a TLS
+//! connection reaches TCP unencrypted.
+
+mod framing;
+mod handshakes;
+mod link;
+mod links;
+mod ports;
+mod streams;
+mod turn;
+
+pub use ports::{NODE_TLS_PORT, TlsPort};
+pub use rayos_tls::Alpn;
+pub use streams::TlsStreams;
+
+use super::packet::Endpoint;
+use super::stream::StreamId;
+use super::tcp::Audience;
+use crate::base::histogram::Histogram;
+use crate::base::metric::Usage;
+use crate::base::time::{Duration, Instant};
+use crate::limits::TCP_AUDIENCES_MAX;
+use alloc::boxed::Box;
+use alloc::collections::{BTreeMap, VecDeque};
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+use handshakes::Handshakes;
+use links::Links;
+use ports::Listener;
+use rayos_tls::Config;
+
+limits! {
+    /// Memory of all TLS connections; twice as much as TCP has for its buffers.
+    TLS_BYTES_MAX = 64 << 20;
+    /// Handshakes that are with the workers at the same time; other jobs must find room, too.
+    TLS_JOBS_MAX = 8;
+    /// Bytes that are decrypted in a tick, and that are encrypted before each connection gets only a small share.
+    TLS_BYTES_A_TICK = 128 * 1024;
+}
+
+/// The list of events that TCP keeps for TLS.
+const AUDIENCE: Audience = (TCP_AUDIENCES_MAX - 1) as Audience;
+/// For a handshake, and for the last bytes of a released connection.
+const PATIENCE: Duration = Duration::from_secs(10);
+
+/// How a connection to a server is protected.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub enum Protection {
+    #[default]
+    None,
+    /// TLS; the server must have a certificate for this name or address.
+    Tls(Box<str>),
+    /// Mutual TLS to the node at that address, which hands the connection to its own port.
+    Cluster,
+}
+
+counters! {
+    /// What became of TLS connections.
+    pub struct Counters: "tls" {
+        /// Completed TLS handshakes.
+        handshakes,
+        /// Handshakes that resumed a session.
+        resumed,
+        /// Handshakes with another node, in which both sides were authenticated.
+        mutual,
+        /// Handshakes that failed.
+        failed,
+        /// Failed handshakes that took too long.
+        timed_out,
+        /// Connections that ended with a TLS error after their handshake.
+        broken,
+        /// Connections that were closed because the memory for TLS was used up.
+        evicted,
+        /// Bytes that were decrypted.
+        received_bytes,
+        /// Bytes that were encrypted.
+        sent_bytes,
+        /// Times from the start of a connection to the end of its handshake.
+        handshake_time: Histogram,
+    }
+}
+
+#[derive(Default)]
+pub struct Tls {
+    /// `None` until the certificates are loaded, which handshakes wait for; or why there are none.
+    pub config: Option<Result<Arc<Config>, &'static str>>,
+    pub counters: Counters,
+    pub last_failure: Option<(Endpoint, &'static str)>,
+    listeners: Vec<Listener>,
+    links: Links,
+    handshakes: Handshakes,
+    /// Connections that can be accepted, by the port of their service.
+    offered: BTreeMap<u16, VecDeque<StreamId>>,
+    /// Connections whose users have news.
+    news: [VecDeque<StreamId>; TCP_AUDIENCES_MAX],
+    /// Consecutive writes to one connection, which become one record.
+    staged: Vec<u8>,
+    staged_for: Option<StreamId>,
+    tick: Tick,
+    sweep_at: Instant,
+    bytes_max: usize,
+}
+
+/// The work of the current tick.
+#[derive(Default)]
+struct Tick {
+    number: u64,
+    now: Instant,
+    decrypted: usize,
+    encrypted: usize,
+    /// Connections were left waiting at a port.
+    has_more: bool,
+}
+
+impl Tls {
+    pub fn new(tcp_buffer_bytes: usize) -> Self {
+        Self {
+            bytes_max: TLS_BYTES_MAX.min(2 * tcp_buffer_bytes),
+            ..Self::default()
+        }
+    }
+
+    pub const fn connections(&self) -> usize {
+        self.links.count()
+    }
+
+    pub fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {
+        let bytes = Usage::of("TLS_BYTES_MAX", self.bytes_max)
+            .used(self.links.bytes() as u64)
+            .refused(self.counters.evicted);
+        visit(&bytes);
+        visit(&Usage::of("TLS_JOBS_MAX", TLS_JOBS_MAX).used(self.handshakes.running() as u64));
+    }
+}

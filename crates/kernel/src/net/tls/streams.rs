@@ -1,0 +1,242 @@
+//! Connections with and without TLS, as one set of byte streams.
+
+use super::link::{Link, Owner, SMALL_SHARE_BYTES, Service, Stage};
+use super::{Alpn, NODE_TLS_PORT, Protection, Tls};
+use crate::net::packet::Endpoint;
+use crate::net::stream::{ConnectError, StreamId, StreamState, Streams, TcpStreams};
+use rayos_tls::Role;
+
+/// The most that a record holds.
+const RECORD_BYTES: usize = 16 * 1024;
+/// Headers and tags of all records that a connection may write in a tick.
+const OVERHEAD_BYTES: usize = 192;
+
+/// Lives for one step of those who use streams.
+pub struct TlsStreams<'a> {
+    plain: TcpStreams<'a>,
+    tls: &'a mut Tls,
+}
+
+impl<'a> TlsStreams<'a> {
+    pub const fn new(plain: TcpStreams<'a>, tls: &'a mut Tls) -> Self {
+        Self { plain, tls }
+    }
+
+    fn link(&self, id: StreamId) -> Option<&Link> {
+        self.tls.links.get(id)
+    }
+
+    fn staged(&self, id: StreamId) -> usize {
+        match self.tls.staged_for == Some(id) {
+            true => self.tls.staged.len(),
+            false => 0,
+        }
+    }
+
+    fn accept_encrypted(&mut self, port: u16) -> Option<StreamId> {
+        loop {
+            let id = self.tls.offered.get_mut(&port)?.pop_front()?;
+            let link = self.tls.links.get_mut(id);
+            if let Some(link) = link.filter(|it| it.owner == Owner::Backlog) {
+                (link.owner, link.deadline) = (Owner::User(self.plain.ports.audience), None);
+                return Some(id);
+            }
+        }
+    }
+
+    /// Takes bytes for the next record, and says how many.
+    fn stage(&mut self, id: StreamId, bytes: &[u8]) -> usize {
+        let (tls, tcp) = (&mut *self.tls, &mut *self.plain.tcp);
+        if tls.staged_for != Some(id) {
+            tls.seal(tcp);
+        }
+        let Some(link) = tls.links.get_mut(id) else {
+            return 0;
+        };
+        // A little more than TCP takes: only a short write makes it tell us when it has room again.
+        let record_bytes = tcp.writable(id).clamp(OVERHEAD_BYTES, RECORD_BYTES);
+        let room = record_bytes.saturating_sub(tls.staged.len()).max(1);
+        let count = bytes.len().min(link.share(&tls.tick)).min(room);
+        if count == 0 {
+            return 0;
+        }
+        link.spend(count, &mut tls.tick);
+        if link.share(&tls.tick) < SMALL_SHARE_BYTES {
+            tls.links.wake(id);
+        }
+        tls.staged_for = Some(id);
+        tls.staged.extend_from_slice(&bytes[..count]);
+        if count == room {
+            tls.seal(tcp);
+        }
+        count
+    }
+}
+
+impl Drop for TlsStreams<'_> {
+    fn drop(&mut self) {
+        self.tls.seal(self.plain.tcp);
+    }
+}
+
+impl Streams for TlsStreams<'_> {
+    fn accept(&mut self, port: u16) -> Option<StreamId> {
+        // Each kind is the first in every other tick.
+        match self.tls.tick.number % 2 {
+            0 => self
+                .accept_encrypted(port)
+                .or_else(|| self.plain.accept(port)),
+            _ => self
+                .plain
+                .accept(port)
+                .or_else(|| self.accept_encrypted(port)),
+        }
+    }
+
+    fn park(&mut self, id: StreamId, port: u16) {
+        let Some(link) = self.tls.links.get_mut(id) else {
+            return self.plain.park(id, port);
+        };
+        let is_usable = !link.is_finished && self.plain.ports.is_open(port);
+        let Some(patience) = link.service.patience.filter(|_| is_usable) else {
+            return self.release(id);
+        };
+        (link.owner, link.deadline) = (Owner::Port, Some(self.plain.now + patience));
+        if link.state() != StreamState::Open || !link.plain().is_empty() {
+            self.tls.links.wake(id);
+        }
+    }
+
+    fn next_news(&mut self) -> Option<StreamId> {
+        let news = &mut self.tls.news[usize::from(self.plain.ports.audience)];
+        while let Some(id) = news.pop_front() {
+            if let Some(link) = self.tls.links.get_mut(id) {
+                link.is_in_news = false;
+                return Some(id);
+            }
+        }
+        self.plain.next_news()
+    }
+
+    fn connect(&mut self, remote: Endpoint) -> Result<StreamId, ConnectError> {
+        self.plain.connect(remote)
+    }
+
+    fn connect_with(
+        &mut self,
+        remote: Endpoint,
+        protection: &Protection,
+        alpn: Alpn,
+    ) -> Result<StreamId, ConnectError> {
+        let (role, port) = match protection {
+            Protection::None => return self.connect(remote),
+            Protection::Tls(name) => (Role::Client(name.clone(), alpn), remote.port),
+            Protection::Cluster => (Role::NodeClient, NODE_TLS_PORT),
+        };
+        let id = self.connect(Endpoint { port, ..remote })?;
+        let service = Service {
+            port: remote.port,
+            patience: None,
+        };
+        let owner = Owner::User(self.plain.ports.audience);
+        self.tls.adopt(id, (role, owner, service), self.plain.tcp);
+        Ok(id)
+    }
+
+    fn state(&self, id: StreamId) -> StreamState {
+        self.link(id)
+            .map_or_else(|| self.plain.state(id), Link::state)
+    }
+
+    fn failure(&self, id: StreamId) -> Option<&'static str> {
+        match self.link(id).map(|link| &link.stage) {
+            Some(Stage::Failed(reason)) => *reason,
+            _ => self.plain.failure(id),
+        }
+    }
+
+    fn local(&self, id: StreamId) -> Option<Endpoint> {
+        self.plain.local(id)
+    }
+
+    fn remote(&self, id: StreamId) -> Option<Endpoint> {
+        self.plain.remote(id)
+    }
+
+    fn readable(&self, id: StreamId) -> &[u8] {
+        match self.link(id) {
+            Some(link) if matches!(link.stage, Stage::Open(_)) => link.plain(),
+            Some(_) => &[],
+            None => self.plain.readable(id),
+        }
+    }
+
+    fn consume(&mut self, id: StreamId, count: usize) {
+        let (tls, tcp) = (&mut *self.tls, &mut *self.plain.tcp);
+        let Some(link) = tls.links.get_mut(id) else {
+            return tcp.consume(id, count);
+        };
+        if count == 0 || !matches!(link.stage, Stage::Open(_)) {
+            return;
+        }
+        link.consume(count);
+        link.moved = tls.tick.now;
+        tls.counters.received_bytes += count as u64;
+        if link.plain().is_empty() {
+            let filled = tls.fill(id, tcp);
+            tls.settle(id, filled, tcp);
+        }
+    }
+
+    fn write_space(&self, id: StreamId) -> usize {
+        let space = self.plain.write_space(id);
+        self.link(id).map_or(space, |link| {
+            let space = space.saturating_sub(self.staged(id) + OVERHEAD_BYTES);
+            space.min(link.share(&self.tls.tick))
+        })
+    }
+
+    fn unconfirmed(&self, id: StreamId) -> usize {
+        let waiting = self.link(id).map_or(0, |link| link.buffers.outgoing.len());
+        self.plain.unconfirmed(id) + waiting + self.staged(id)
+    }
+
+    fn write(&mut self, id: StreamId, bytes: &[u8]) -> usize {
+        if self.link(id).is_none() {
+            return self.plain.write(id, bytes);
+        }
+        let mut taken = 0;
+        while taken < bytes.len() {
+            match self.stage(id, &bytes[taken..]) {
+                0 => break,
+                count => taken += count,
+            }
+        }
+        taken
+    }
+
+    fn finish(&mut self, id: StreamId) {
+        match self.link(id) {
+            Some(_) => self.tls.finish(id, self.plain.tcp),
+            None => self.plain.finish(id),
+        }
+    }
+
+    fn abort(&mut self, id: StreamId) {
+        // One that has failed was reset already, or has an alert to deliver.
+        if !self
+            .link(id)
+            .is_some_and(|it| matches!(it.stage, Stage::Failed(_)))
+        {
+            self.plain.abort(id);
+            self.tls.end(id, None);
+        }
+    }
+
+    fn release(&mut self, id: StreamId) {
+        match self.link(id) {
+            Some(_) => self.tls.release(id, self.plain.tcp),
+            None => self.plain.release(id),
+        }
+    }
+}

@@ -1,0 +1,32 @@
+//! A small cache that never waits: while another core uses it, it misses.
+
+use alloc::collections::VecDeque;
+use spin::mutex::SpinMutex;
+
+/// The oldest entry makes room.
+const ENTRIES_MAX: usize = 64;
+
+#[derive(Debug)]
+pub struct Cache<K, V>(SpinMutex<VecDeque<(K, V)>>);
+
+impl<K: PartialEq, V> Cache<K, V> {
+    pub const fn new() -> Self {
+        Self(SpinMutex::new(VecDeque::new()))
+    }
+
+    pub fn put(&self, key: K, value: V) {
+        if let Some(mut entries) = self.0.try_lock() {
+            if entries.len() == ENTRIES_MAX {
+                entries.pop_front();
+            }
+            entries.push_back((key, value));
+        }
+    }
+
+    /// Removes the newest entry with that key.
+    pub fn take(&self, key: &K) -> Option<V> {
+        let mut entries = self.0.try_lock()?;
+        let index = entries.iter().rposition(|(other, _)| other == key)?;
+        entries.remove(index).map(|(_, value)| value)
+    }
+}

@@ -1,0 +1,153 @@
+//! What a node presents and whom it trusts, in each of its roles.
+//!
+//! A connection needs its `Config` only for the handshake, so replacing it breaks no connection.
+
+use crate::cache::Cache;
+use crate::resolver::Resolver;
+use crate::resumption::{TicketKey, Tickets, TicketsOf};
+use crate::{Authority, Certificate, Connection, Provider, Roots, TlsError};
+use alloc::boxed::Box;
+use alloc::string::{String, ToString};
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+use core::net::SocketAddr;
+use rustls::client::{Resumption, UnbufferedClientConnection};
+use rustls::pki_types::ServerName;
+use rustls::server::danger::ClientCertVerifier;
+use rustls::server::{ResolvesServerCert, UnbufferedServerConnection, WebPkiClientVerifier};
+use rustls::sign::SingleCertAndKey;
+use rustls::{ClientConfig, RootCertStore, ServerConfig};
+
+/// The application protocols that one side offers (RFC 7301).
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum Alpn {
+    #[default]
+    None,
+    Http1,
+    Http2,
+    /// HTTP/2, or else HTTP/1.
+    Http,
+}
+
+/// Our side of a connection.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Role {
+    Server(Alpn),
+    /// The server must have a certificate for this name or address.
+    Client(Box<str>, Alpn),
+    /// Both sides must have a certificate from the node's own authority.
+    NodeServer,
+    NodeClient,
+}
+
+pub struct Config {
+    /// The node's own certificate.
+    pub identity: Certificate,
+    server: ServerConfig,
+    node_server: ServerConfig,
+    client: (ClientConfig, Arc<Tickets>),
+    node_client: (ClientConfig, Arc<Tickets>),
+}
+
+/// Is it a DNS name or an address, as certificates have them?
+pub fn is_server_name(name: &str) -> bool {
+    ServerName::try_from(name).is_ok()
+}
+
+impl Config {
+    /// Issues a certificate for the node's `names`. Clients that ask for no known name get `fallback`, or else that one.
+    pub fn new(
+        provider: &Provider,
+        (authority, names): (&Authority, &[String]),
+        (mut certificates, fallback): (Vec<Certificate>, Option<&Certificate>),
+        Roots(mut roots): Roots,
+    ) -> Result<Self, TlsError> {
+        let identity = authority.issue(names, provider)?;
+        certificates.push(identity.clone());
+        let resolver = Resolver {
+            certificates,
+            fallback: fallback.unwrap_or(&identity).chain.clone(),
+            authority: authority.clone(),
+            provider: provider.clone(),
+            issued: Cache::new(),
+        };
+        let mut own_root = RootCertStore::empty();
+        own_root.add(authority.root.clone())?;
+        roots.add(authority.root.clone())?;
+        let own_root = Arc::new(own_root);
+        let nodes =
+            WebPkiClientVerifier::builder_with_provider(own_root.clone(), provider.crypto.clone());
+        let nodes = nodes.build().map_err(|_| TlsError::Internal)?;
+        let own = Arc::new(SingleCertAndKey::from(identity.chain.clone()));
+        let client =
+            ClientConfig::builder_with_details(provider.crypto.clone(), provider.clock.clone())
+                .with_safe_default_protocol_versions()?;
+        let node_client = client
+            .clone()
+            .with_root_certificates(own_root)
+            .with_client_cert_resolver(own.clone());
+        let client = client.with_root_certificates(roots).with_no_client_auth();
+        Ok(Self {
+            identity,
+            server: server(
+                provider,
+                WebPkiClientVerifier::no_client_auth(),
+                Arc::new(resolver),
+            )?,
+            node_server: server(provider, nodes, own)?,
+            client: (client, Arc::new(Cache::new())),
+            node_client: (node_client, Arc::new(Cache::new())),
+        })
+    }
+
+    /// Begins a connection. For a client, that takes a public-key operation.
+    pub fn begin(&self, role: &Role, peer: SocketAddr) -> Result<Connection, TlsError> {
+        let accept = |config: &ServerConfig, alpn: Alpn| {
+            let mut config = config.clone();
+            config.alpn_protocols = alpn.names();
+            Ok(UnbufferedServerConnection::new(Arc::new(config))?.into())
+        };
+        let connect = |(config, tickets): &(ClientConfig, Arc<Tickets>), name: &str, alpn: Alpn| {
+            let name = ServerName::try_from(name).map_err(|_| TlsError::WrongName)?;
+            let mut config = config.clone();
+            config.alpn_protocols = alpn.names();
+            config.resumption = Resumption::store(Arc::new(TicketsOf(peer, tickets.clone())));
+            Ok(UnbufferedClientConnection::new(Arc::new(config), name.to_owned())?.into())
+        };
+        match role {
+            Role::Server(alpn) => accept(&self.server, *alpn),
+            Role::NodeServer => accept(&self.node_server, Alpn::None),
+            Role::Client(name, alpn) => connect(&self.client, name, *alpn),
+            Role::NodeClient => connect(&self.node_client, &peer.ip().to_string(), Alpn::None),
+        }
+    }
+}
+
+fn server(
+    provider: &Provider,
+    clients: Arc<dyn ClientCertVerifier>,
+    certificates: Arc<dyn ResolvesServerCert>,
+) -> Result<ServerConfig, TlsError> {
+    let mut config =
+        ServerConfig::builder_with_details(provider.crypto.clone(), provider.clock.clone())
+            .with_safe_default_protocol_versions()?
+            .with_client_cert_verifier(clients)
+            .with_cert_resolver(certificates);
+    config.ignore_client_order = true;
+    // Each role has its own key, or a ticket from a public port would stand in for a client certificate.
+    config.ticketer = Arc::new(TicketKey::new(provider.random));
+    config.send_tls13_tickets = 1;
+    Ok(config)
+}
+
+impl Alpn {
+    fn names(self) -> Vec<Vec<u8>> {
+        let names: &[&str] = match self {
+            Self::None => &[],
+            Self::Http1 => &["http/1.1", "http/1.0"],
+            Self::Http2 => &["h2"],
+            Self::Http => &["h2", "http/1.1", "http/1.0"],
+        };
+        names.iter().map(|name| name.as_bytes().to_vec()).collect()
+    }
+}

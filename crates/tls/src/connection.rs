@@ -1,0 +1,179 @@
+//! One connection: turns records into bytes and bytes into records.
+
+use crate::TlsError;
+use alloc::vec::Vec;
+use rustls::client::UnbufferedClientConnection;
+use rustls::server::UnbufferedServerConnection;
+use rustls::unbuffered::{
+    ConnectionState, EncodeError, EncodeTlsData, EncryptError, UnbufferedStatus, WriteTraffic,
+};
+use rustls::{CommonState, HandshakeKind};
+
+/// Room for the header and tag of a record, and for a key update before it.
+const OVERHEAD_BYTES: usize = 64;
+
+#[derive(Default)]
+pub struct Buffers {
+    /// From the peer. The caller only appends: what is left here is a part of a record or of a message.
+    pub incoming: Vec<u8>,
+    /// What was decrypted.
+    pub plain: Vec<u8>,
+    /// For the peer.
+    pub outgoing: Vec<u8>,
+    /// The peer sends nothing more.
+    pub is_ended: bool,
+}
+
+pub struct Connection(Side);
+
+enum Side {
+    Client(UnbufferedClientConnection),
+    Server(UnbufferedServerConnection),
+}
+
+#[derive(Clone, Copy)]
+enum Output<'a> {
+    Nothing,
+    Bytes(&'a [u8]),
+    CloseNotify,
+}
+
+impl From<UnbufferedClientConnection> for Connection {
+    fn from(client: UnbufferedClientConnection) -> Self {
+        Self(Side::Client(client))
+    }
+}
+
+impl From<UnbufferedServerConnection> for Connection {
+    fn from(server: UnbufferedServerConnection) -> Self {
+        Self(Side::Server(server))
+    }
+}
+
+impl Connection {
+    /// While it is, `receive` may take milliseconds.
+    pub fn is_handshaking(&self) -> bool {
+        self.state().is_handshaking()
+    }
+
+    pub fn is_resumed(&self) -> bool {
+        self.state().handshake_kind() == Some(HandshakeKind::Resumed)
+    }
+
+    /// Processes all whole records. After an error, `outgoing` ends with the alert, and the connection must be dropped.
+    pub fn receive(&mut self, buffers: &mut Buffers) -> Result<(), TlsError> {
+        self.run(buffers, Output::Nothing)
+    }
+
+    pub fn send(&mut self, bytes: &[u8], buffers: &mut Buffers) -> Result<(), TlsError> {
+        self.run(buffers, Output::Bytes(bytes))
+    }
+
+    /// Tells the peer that nothing more is sent.
+    pub fn finish(&mut self, buffers: &mut Buffers) -> Result<(), TlsError> {
+        self.run(buffers, Output::CloseNotify)
+    }
+
+    fn state(&self) -> &CommonState {
+        match &self.0 {
+            Side::Client(client) => client,
+            Side::Server(server) => server,
+        }
+    }
+
+    fn run(&mut self, buffers: &mut Buffers, output: Output<'_>) -> Result<(), TlsError> {
+        loop {
+            match self.step(buffers, output) {
+                Ok(true) => {}
+                Ok(false) => return Ok(()),
+                Err(error) => {
+                    while self.state().wants_write()
+                        && self.step(buffers, Output::Nothing) == Ok(true)
+                    {}
+                    return Err(error);
+                }
+            }
+        }
+    }
+
+    /// Is there more to do?
+    fn step(&mut self, buffers: &mut Buffers, output: Output<'_>) -> Result<bool, TlsError> {
+        let mut incoming = core::mem::take(&mut buffers.incoming);
+        let (used, result) = match &mut self.0 {
+            Side::Client(client) => act(client.process_tls_records(&mut incoming), buffers, output),
+            Side::Server(server) => act(server.process_tls_records(&mut incoming), buffers, output),
+        };
+        // An idle connection holds no buffer.
+        if used < incoming.len() {
+            incoming.drain(..used);
+            buffers.incoming = incoming;
+        }
+        result
+    }
+}
+
+/// Does what rustls asks for. Returns how many incoming bytes are used up, and whether there is more to do.
+fn act<Data>(
+    status: UnbufferedStatus<'_, '_, Data>,
+    buffers: &mut Buffers,
+    output: Output<'_>,
+) -> (usize, Result<bool, TlsError>) {
+    let mut used = status.discard;
+    let result = status.state.map_err(TlsError::from).and_then(|state| {
+        match state {
+            ConnectionState::ReadTraffic(mut traffic) => {
+                while let Some(record) = traffic.next_record().transpose()? {
+                    used += record.discard;
+                    buffers.plain.extend_from_slice(record.payload);
+                }
+            }
+            ConnectionState::EncodeTlsData(data) => encode(data, &mut buffers.outgoing)?,
+            ConnectionState::TransmitTlsData(data) => data.done(),
+            ConnectionState::PeerClosed => buffers.is_ended = true,
+            ConnectionState::WriteTraffic(traffic) => {
+                return encrypt(traffic, output, &mut buffers.outgoing).map(|()| false);
+            }
+            _ if matches!(output, Output::Bytes(_)) => return Err(TlsError::Internal),
+            _ => return Ok(false),
+        }
+        Ok(true)
+    });
+    (used, result)
+}
+
+fn encode<Data>(mut data: EncodeTlsData<'_, Data>, out: &mut Vec<u8>) -> Result<(), TlsError> {
+    let start = out.len();
+    loop {
+        match data.encode(&mut out[start..]) {
+            Ok(_) => return Ok(()),
+            Err(EncodeError::InsufficientSize(size)) => out.resize(start + size.required_size, 0),
+            Err(EncodeError::AlreadyEncoded) => return Err(TlsError::Internal),
+        }
+    }
+}
+
+fn encrypt<Data>(
+    mut traffic: WriteTraffic<'_, Data>,
+    output: Output<'_>,
+    out: &mut Vec<u8>,
+) -> Result<(), TlsError> {
+    let start = out.len();
+    let mut room = match output {
+        Output::Nothing => return Ok(()),
+        Output::Bytes(bytes) => bytes.len() + OVERHEAD_BYTES,
+        Output::CloseNotify => OVERHEAD_BYTES,
+    };
+    loop {
+        out.resize(start + room, 0);
+        let written = match output {
+            Output::Bytes(bytes) => traffic.encrypt(bytes, &mut out[start..]),
+            _ => traffic.queue_close_notify(&mut out[start..]),
+        };
+        out.truncate(start + written.as_ref().unwrap_or(&0));
+        match written {
+            Ok(_) => return Ok(()),
+            Err(EncryptError::InsufficientSize(size)) => room = size.required_size,
+            Err(EncryptError::EncryptExhausted) => return Err(TlsError::Internal),
+        }
+    }
+}

@@ -1,0 +1,27 @@
+//! TLS 1.3 without I/O: rustls, its cryptography, and certificates.
+//!
+//! It is a crate because the cryptography is generic code, which would otherwise be compiled again with every change
+//! to the kernel. Nothing here waits for a lock: handshakes run on threads that the control loop preempts.
+#![cfg_attr(not(test), no_std)]
+#![forbid(unsafe_code)]
+
+extern crate alloc;
+
+mod authority;
+mod cache;
+mod certificate;
+mod config;
+mod connection;
+mod error;
+mod provider;
+mod resolver;
+mod resumption;
+#[cfg(test)]
+mod tests;
+
+pub use authority::Authority;
+pub use certificate::{Certificate, Roots};
+pub use config::{Alpn, Config, Role, is_server_name};
+pub use connection::{Buffers, Connection};
+pub use error::TlsError;
+pub use provider::Provider;

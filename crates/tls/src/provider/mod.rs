@@ -1,0 +1,68 @@
+//! What rustls needs of a machine: cryptography, random bytes and the time.
+
+mod exchange;
+mod hash;
+pub mod random;
+pub mod sign;
+mod suites;
+mod verify;
+
+use alloc::boxed::Box;
+use alloc::sync::Arc;
+use alloc::vec;
+use core::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use core::time::Duration;
+use random::Random;
+use rustls::crypto::CryptoProvider;
+use rustls::pki_types::UnixTime;
+use rustls::time_provider::TimeProvider;
+
+/// Each machine has its own, so that simulated machines in one process stay deterministic.
+#[derive(Clone, Debug)]
+pub struct Provider {
+    pub(crate) crypto: Arc<CryptoProvider>,
+    pub(crate) random: Random,
+    pub(crate) clock: Arc<Clock>,
+}
+
+/// Seconds since 1970.
+#[derive(Debug, Default)]
+pub(crate) struct Clock(AtomicU64);
+
+impl Provider {
+    /// Call it once per boot: rustls wants static references, so some bytes are never freed.
+    pub fn new(seed: [u8; 32]) -> Self {
+        let random = Random::new(seed);
+        let crypto = CryptoProvider {
+            cipher_suites: suites::ALL.to_vec(),
+            kx_groups: vec![
+                Box::leak(Box::new(exchange::X25519(random))),
+                Box::leak(Box::new(exchange::P256(random))),
+            ],
+            signature_verification_algorithms: verify::ALGORITHMS,
+            secure_random: Box::leak(Box::new(random)),
+            key_provider: Box::leak(Box::new(sign::KeyReader(random))),
+        };
+        Self {
+            crypto: Arc::new(crypto),
+            random,
+            clock: Arc::default(),
+        }
+    }
+
+    /// Certificates are issued at this time, and checked against it.
+    pub fn set_time(&self, unix_secs: u64) {
+        self.clock.0.store(unix_secs, Relaxed);
+    }
+
+    pub(crate) fn unix_secs(&self) -> u64 {
+        self.clock.0.load(Relaxed)
+    }
+}
+
+impl TimeProvider for Clock {
+    fn current_time(&self) -> Option<UnixTime> {
+        let since = Duration::from_secs(self.0.load(Relaxed));
+        Some(UnixTime::since_unix_epoch(since))
+    }
+}

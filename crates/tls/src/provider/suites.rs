@@ -1,0 +1,132 @@
+//! The cipher suites, and how they protect a record (RFC 8446, 5.2).
+
+use super::hash::{SHA256, SHA384};
+use aes_gcm::aead::consts::{U12, U16};
+use aes_gcm::aead::{AeadInOut, KeyInit};
+use aes_gcm::{Aes128Gcm, Aes256Gcm};
+use alloc::boxed::Box;
+use chacha20poly1305::ChaCha20Poly1305;
+use core::marker::PhantomData;
+use rustls::crypto::CipherSuiteCommon;
+use rustls::crypto::cipher::*;
+use rustls::crypto::tls13::HkdfUsingHmac;
+use rustls::{
+    CipherSuite, ConnectionTrafficSecrets, ContentType, Error, ProtocolVersion,
+    SupportedCipherSuite, Tls13CipherSuite,
+};
+
+const TAG_BYTES: usize = 16;
+/// After so many records, rustls replaces a key of AES-GCM (RFC 8446, 5.5).
+const GCM_RECORDS_MAX: u64 = 1 << 24;
+
+macro_rules! suite {
+    ($name:ident, $cipher:ty, $hash:ident, $records_max:expr) => {
+        SupportedCipherSuite::Tls13(&Tls13CipherSuite {
+            common: CipherSuiteCommon {
+                suite: CipherSuite::$name,
+                hash_provider: &$hash,
+                confidentiality_limit: $records_max,
+            },
+            hkdf_provider: &HkdfUsingHmac(&$hash),
+            aead_alg: &Algorithm::<$cipher>(PhantomData),
+            quic: None,
+        })
+    };
+}
+
+/// ChaCha20 comes first: the kernel uses no vector registers, and so no AES instructions.
+pub static ALL: [SupportedCipherSuite; 3] = [
+    suite!(
+        TLS13_CHACHA20_POLY1305_SHA256,
+        ChaCha20Poly1305,
+        SHA256,
+        u64::MAX
+    ),
+    suite!(TLS13_AES_128_GCM_SHA256, Aes128Gcm, SHA256, GCM_RECORDS_MAX),
+    suite!(TLS13_AES_256_GCM_SHA384, Aes256Gcm, SHA384, GCM_RECORDS_MAX),
+];
+
+trait Cipher: AeadInOut<NonceSize = U12, TagSize = U16> + KeyInit + Send + Sync + 'static {}
+
+impl Cipher for ChaCha20Poly1305 {}
+impl Cipher for Aes128Gcm {}
+impl Cipher for Aes256Gcm {}
+
+struct Algorithm<C>(PhantomData<C>);
+
+/// The keys of one direction.
+struct Keys<C>(C, Iv);
+
+impl<C: Cipher> Keys<C> {
+    fn new(key: &AeadKey, iv: Iv) -> Box<Self> {
+        let cipher = C::new_from_slice(key.as_ref());
+        Box::new(Self(cipher.expect("rustls derives key_len bytes"), iv))
+    }
+}
+
+impl<C: Cipher> Tls13AeadAlgorithm for Algorithm<C> {
+    fn encrypter(&self, key: AeadKey, iv: Iv) -> Box<dyn MessageEncrypter> {
+        Keys::<C>::new(&key, iv)
+    }
+
+    fn decrypter(&self, key: AeadKey, iv: Iv) -> Box<dyn MessageDecrypter> {
+        Keys::<C>::new(&key, iv)
+    }
+
+    fn key_len(&self) -> usize {
+        C::key_size()
+    }
+
+    fn extract_keys(
+        &self,
+        _: AeadKey,
+        _: Iv,
+    ) -> Result<ConnectionTrafficSecrets, UnsupportedOperationError> {
+        Err(UnsupportedOperationError)
+    }
+}
+
+impl<C: Cipher> MessageEncrypter for Keys<C> {
+    fn encrypt(
+        &mut self,
+        message: OutboundPlainMessage<'_>,
+        sequence: u64,
+    ) -> Result<OutboundOpaqueMessage, Error> {
+        let length = self.encrypted_payload_len(message.payload.len());
+        let mut payload = PrefixedPayload::with_capacity(length);
+        payload.extend_from_chunks(&message.payload);
+        payload.extend_from_slice(&message.typ.to_array());
+        let (nonce, header) = (Nonce::new(&self.1, sequence).0, make_tls13_aad(length));
+        let tag = self
+            .0
+            .encrypt_inout_detached(&nonce.into(), &header, payload.as_mut().into());
+        payload.extend_from_slice(&tag.map_err(|_| Error::EncryptError)?);
+        Ok(OutboundOpaqueMessage::new(
+            ContentType::ApplicationData,
+            ProtocolVersion::TLSv1_2,
+            payload,
+        ))
+    }
+
+    fn encrypted_payload_len(&self, length: usize) -> usize {
+        length + 1 + TAG_BYTES
+    }
+}
+
+impl<C: Cipher> MessageDecrypter for Keys<C> {
+    fn decrypt<'a>(
+        &mut self,
+        mut message: InboundOpaqueMessage<'a>,
+        sequence: u64,
+    ) -> Result<InboundPlainMessage<'a>, Error> {
+        let length = message.payload.len();
+        let (nonce, header) = (Nonce::new(&self.1, sequence).0, make_tls13_aad(length));
+        let parts = message.payload.split_last_chunk_mut::<TAG_BYTES>();
+        let (text, tag) = parts.ok_or(Error::DecryptError)?;
+        self.0
+            .decrypt_inout_detached(&nonce.into(), &header, text.into(), &(*tag).into())
+            .map_err(|_| Error::DecryptError)?;
+        message.payload.truncate(length - TAG_BYTES);
+        message.into_tls13_unpadded_message()
+    }
+}

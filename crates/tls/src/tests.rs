@@ -1,0 +1,161 @@
+//! Both sides of a connection in memory. Other implementations are tested in QEMU.
+
+use crate::*;
+use std::sync::LazyLock;
+
+const NOW: u64 = 1_800_000_000;
+const DAY: u64 = 86_400;
+
+static OURS: LazyLock<Authority> = LazyLock::new(|| Authority::new(b"ours").unwrap());
+static THEIRS: LazyLock<Authority> = LazyLock::new(|| Authority::new(b"theirs").unwrap());
+
+/// A node that has both authorities among its roots.
+fn node(authority: &Authority, seed: u8, now: u64) -> Config {
+    let provider = Provider::new([seed; 32]);
+    provider.set_time(now);
+    let names = ["node1".into(), "10.0.0.1".into()];
+    let roots = Roots::public().with_pem((OURS.pem() + &THEIRS.pem()).as_bytes());
+    Config::new(
+        &provider,
+        (authority, &names),
+        (Vec::new(), None),
+        roots.unwrap(),
+    )
+    .unwrap()
+}
+
+fn client(name: &str) -> Role {
+    Role::Client(name.into(), Alpn::Http1)
+}
+
+/// The client and the server each say a word; `wire` may change each flight. Was the session resumed?
+fn talk(sides: [(&Config, Role); 2], mut wire: impl FnMut(&mut Vec<u8>)) -> Result<bool, TlsError> {
+    let peer = "10.0.0.1:443".parse().unwrap();
+    let mut sides = sides.map(|(config, role)| {
+        (
+            config.begin(&role, peer).unwrap(),
+            Buffers::default(),
+            false,
+        )
+    });
+    let mut flight = Vec::new();
+    for turn in 0..7 {
+        let (connection, buffers, has_spoken) = &mut sides[turn % 2];
+        buffers.incoming.append(&mut flight);
+        connection.receive(buffers)?;
+        if !connection.is_handshaking() && !std::mem::replace(has_spoken, true) {
+            connection.send(b"word", buffers)?;
+            connection.finish(buffers)?;
+        }
+        flight.append(&mut buffers.outgoing);
+        wire(&mut flight);
+    }
+    for (_, buffers, _) in &sides {
+        if !buffers.is_ended {
+            return Err(TlsError::Protocol);
+        }
+        assert_eq!(buffers.plain, b"word");
+    }
+    Ok(sides[1].0.is_resumed())
+}
+
+fn ask(from: &Config, name: &str, server: &Config) -> Result<bool, TlsError> {
+    talk(
+        [(from, client(name)), (server, Role::Server(Alpn::Http))],
+        |_| {},
+    )
+}
+
+#[test]
+fn the_same_secret_gives_the_same_root() {
+    assert_eq!(Authority::new(b"ours").unwrap().pem(), OURS.pem());
+    assert_ne!(OURS.name(), THEIRS.name());
+}
+
+#[test]
+fn a_session_is_resumed_until_the_server_has_new_keys() {
+    let (one, other) = (node(&OURS, 1, NOW), node(&OURS, 2, NOW));
+    assert_eq!(ask(&one, "node1", &other), Ok(false));
+    assert_eq!(ask(&one, "node1", &other), Ok(true));
+    assert_eq!(ask(&one, "node1", &node(&OURS, 3, NOW)), Ok(false));
+}
+
+#[test]
+fn a_server_needs_the_right_name_time_and_authority() {
+    let stranger = Authority::new(b"stranger").unwrap();
+    for (name, authority, issued, expected) in [
+        ("10.0.0.1", &*OURS, NOW, Ok(false)),
+        ("web.mesh", &THEIRS, NOW, Ok(false)),
+        ("a.web.mesh", &OURS, NOW, Err(TlsError::WrongName)),
+        ("10.0.0.2", &OURS, NOW, Err(TlsError::WrongName)),
+        ("node1", &OURS, NOW - 8 * DAY, Err(TlsError::Expired)),
+        ("node1", &OURS, NOW + 2 * DAY, Err(TlsError::NotYetValid)),
+        ("node1", &stranger, NOW, Err(TlsError::UnknownAuthority)),
+    ] {
+        let server = node(authority, 2, issued);
+        assert_eq!(ask(&node(&OURS, 1, NOW), name, &server), expected, "{name}");
+    }
+}
+
+#[test]
+fn only_nodes_of_one_authority_accept_each_other() {
+    let (one, server) = (node(&OURS, 1, NOW), node(&OURS, 2, NOW));
+    let knock = |from, role| talk([(from, role), (&server, Role::NodeServer)], |_| {});
+    assert_eq!(knock(&one, Role::NodeClient), Ok(false));
+    let (foreign, old) = (node(&THEIRS, 3, NOW), node(&OURS, 4, NOW - DAY));
+    assert_eq!(
+        knock(&foreign, Role::NodeClient),
+        Err(TlsError::UnknownAuthority)
+    );
+    // It has a ticket from the public port, and no certificate.
+    assert_eq!(ask(&one, "node1", &server), Ok(false));
+    assert_eq!(
+        knock(&one, client("node1")),
+        Err(TlsError::NoPeerCertificate)
+    );
+    assert_eq!(knock(&old, Role::NodeClient), Ok(false));
+}
+
+#[test]
+fn the_same_seed_gives_the_same_bytes() {
+    let bytes = |seed| {
+        let (own, mut all) = (node(&OURS, seed, NOW), Vec::new());
+        let sides = [(&own, Role::NodeClient), (&own, Role::NodeServer)];
+        talk(sides, |flight| all.extend_from_slice(flight)).unwrap();
+        all
+    };
+    assert_eq!(bytes(1), bytes(1));
+    assert_ne!(bytes(1), bytes(2));
+}
+
+#[test]
+fn a_changed_byte_never_panics_and_never_changes_the_data() {
+    let step = if std::env::var_os("RAYOS_LONG").is_some() {
+        1
+    } else {
+        23
+    };
+    let places = (0..1100).step_by(step);
+    let unnoticed = places.clone().filter(|place: &usize| {
+        let (own, mut passed) = (node(&OURS, 1, NOW), 0);
+        let sides = [(&own, client("node1")), (&own, Role::Server(Alpn::Http))];
+        let wire = |flight: &mut Vec<u8>| {
+            if let Some(byte) = flight.get_mut(place.wrapping_sub(passed)) {
+                *byte ^= 1 << (place % 8);
+            }
+            passed += flight.len();
+        };
+        talk(sides, wire).is_ok()
+    });
+    // Only the version in the header of a record means nothing.
+    assert!(unnoticed.count() <= places.count() / 20);
+}
+
+#[test]
+fn weak_key_shares_are_refused() {
+    for group in &Provider::new([1; 32]).crypto.kx_groups {
+        for share in [&[][..], &[0], &[0; 32], &[2; 33], &[4; 65]] {
+            assert!(group.start_and_complete(share).is_err());
+        }
+    }
+}
