@@ -30,6 +30,7 @@ mod serial;
 mod store;
 mod tables;
 mod tenants;
+mod tls;
 mod tpm;
 mod verifier;
 mod xtask_commands;

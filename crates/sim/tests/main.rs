@@ -29,6 +29,7 @@ mod tcp_peer;
 mod tenants;
 mod terminal;
 mod time;
+mod tls;
 mod tpm;
 mod wasi;
 mod worlds;

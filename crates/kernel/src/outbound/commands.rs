@@ -39,7 +39,7 @@ pub const ROWS: Rows = &[more(
             optional("-o", Word::Keyword(INTO)),
             optional("FILE", Word::Text),
         ]
-            "fetch a URL by HTTP and measure the transfer; -o FILE saves it on the exchange partition",
+            "fetch a URL by HTTP or HTTPS and measure the transfer; -o FILE saves it on the exchange partition",
             NET, change(fetch);
     },
 )];

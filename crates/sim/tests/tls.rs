@@ -1,0 +1,165 @@
+//! TLS between whole kernels: the cluster's authority, mutual TLS, renewal, and time limits.
+
+use rayos_kernel::base::time::Duration;
+use rayos_kernel::net::network::Network;
+use rayos_kernel::net::tls::Tls;
+use rayos_sim::peer::Peer;
+use rayos_sim::segment::Segment;
+use rayos_sim::{DiskSettings, Settings, World};
+use smoltcp::iface::SocketHandle;
+use smoltcp::socket::tcp::{Socket, SocketBuffer};
+use std::net::{Ipv4Addr, SocketAddr};
+
+const SECOND: Duration = Duration::from_secs(1);
+
+/// Two nodes of a cluster, a node of another cluster, and a client without TLS.
+fn cluster() -> (World, Peer) {
+    let lan = Segment::new(0);
+    let machine = |node: u64| {
+        let key = if node < 3 { "scenario-key" } else { "another-key" };
+        Settings {
+            seed: node,
+            command_line: format!("shell=framed ip=off node={node} cluster-key={key} founders=2"),
+            disks: vec![DiskSettings::ssd(64)],
+            segments: vec![Segment::new(node), lan.clone()],
+            ..Settings::default()
+        }
+    };
+    let mut world = World::new((1..=3).map(machine).collect());
+    world.run_for(SECOND);
+    (0..2).for_each(|node| world.lay_out(node, "disk0"));
+    world.run_for(SECOND);
+    let address = Ipv4Addr::new(10, 77, 0, 99).into();
+    (world, Peer::new(&lan, 1, &[(address, 24)], 1500))
+}
+
+fn single(settings: Settings) -> World {
+    let command_line = "shell=framed".into();
+    let mut world = World::single(Settings { command_line, ..settings });
+    world.run_for(SECOND);
+    world
+}
+
+fn tls(world: &mut World, node: usize) -> &Tls {
+    &world.kernel(node).around().get::<Network>().tls
+}
+
+#[track_caller]
+fn expect(world: &mut World, line: &str, part: &str) {
+    let answer = world.ask(0, line).text;
+    assert!(answer.contains(part), "{line}: {answer}");
+}
+
+/// A connection to the first node.
+fn dial(world: &mut World, peer: &mut Peer, port: u16) -> SocketHandle {
+    let buffer = || SocketBuffer::new(vec![0; 4096]);
+    let socket = peer.connect(Socket::new(buffer(), buffer()), SocketAddr::from(([10, 77, 0, 1], port)));
+    world.run_with(peer, SECOND, |_, _| false);
+    socket
+}
+
+/// What comes back within a second.
+fn say(world: &mut World, peer: &mut Peer, socket: SocketHandle, bytes: &[u8]) -> String {
+    peer.socket(socket).send_slice(bytes).expect("it is open");
+    world.run_with(peer, SECOND, |_, _| false);
+    let mut answer = [0; 4096];
+    let count = peer.socket(socket).recv_slice(&mut answer).unwrap_or(0);
+    String::from_utf8_lossy(&answer[..count]).into()
+}
+
+#[test]
+fn nodes_trust_their_own_cluster_and_no_other() {
+    let (mut world, _) = cluster();
+    let roots = [0, 1, 2].map(|node| world.answer_of(node, "tls authority"));
+    assert!(roots[0] == roots[1] && roots[0] != roots[2]);
+    expect(&mut world, "net fetch https://10.77.0.2/", "200");
+    expect(&mut world, "net fetch https://10.77.0.3/", "unknown authority");
+    expect(&mut world, "net fetch https://10.77.0.2:80/", "does not speak TLS");
+    expect(&mut world, "net fetch https://10.77.0.2:15443/", "rejected our certificate");
+    world.answer_of(0, "mkdir tls");
+    world.put_file(0, "tls/roots.pem", roots[2].as_bytes()).unwrap();
+    world.answer_of(0, "tls reload");
+    expect(&mut world, "net fetch https://10.77.0.3/", "200");
+    // A root for servers makes nobody a node.
+    world.answer_of(0, "mesh set web --tls cluster");
+    for instance in ["10.77.0.2:80", "10.77.0.2:81", "10.77.0.3:80"] {
+        world.answer_of(0, &format!("mesh register web {instance}"));
+    }
+    world.answer_of(0, "mesh route all --to web");
+    world.run_for(Duration::from_secs(8));
+    expect(&mut world, "mesh show web | where server=10.77.0.2:80", " healthy");
+    expect(&mut world, "log", "connection refused");
+    expect(&mut world, "log", "unknown authority");
+    expect(&mut world, "net fetch https://10.77.0.1:8443/", "200 OK");
+    assert_eq!(tls(&mut world, 2).counters.mutual, 0);
+}
+
+#[test]
+fn new_identities_break_no_connection_between_nodes() {
+    let (mut world, mut peer) = cluster();
+    world.answer_of(0, "lb create web 8080 --tls cluster --check none");
+    world.answer_of(0, "lb add web 10.77.0.2:80");
+    let mut sockets = Vec::new();
+    for renewed in [0, 1, 0] {
+        sockets.push(dial(&mut world, &mut peer, 8080));
+        world.answer_of(renewed, "tls reload");
+        for socket in &sockets {
+            let answer = say(&mut world, &mut peer, *socket, b"HEAD / HTTP/1.1\r\nHost: a\r\n\r\n");
+            assert!(answer.starts_with("HTTP/1.1 200 "), "{answer}");
+        }
+    }
+    let counters = &tls(&mut world, 1).counters;
+    assert_eq!((counters.mutual, counters.resumed, counters.failed, counters.broken), (3, 0, 0, 0));
+}
+
+#[test]
+fn half_a_handshake_and_an_idle_connection_are_closed_in_time() {
+    let (mut world, mut peer) = cluster();
+    world.answer_of(0, "lb create web 8080 --tls node2 --check none");
+    world.answer_of(0, "lb add web 10.77.0.2:443");
+    let [half, idle] = [443, 8080].map(|port| dial(&mut world, &mut peer, port));
+    say(&mut world, &mut peer, half, &[22, 3, 1]);
+    world.run_with(&mut peer, Duration::from_secs(11), |_, _| false);
+    assert!(!peer.socket(half).may_recv() && peer.socket(idle).may_recv());
+    assert_eq!(tls(&mut world, 0).counters.timed_out, 1);
+    world.run_with(&mut peer, rayos_kernel::net::http::IDLE_TIME, |_, _| false);
+    assert!(!peer.socket(idle).may_recv());
+    assert_eq!(tls(&mut world, 1).connections(), 0);
+}
+
+#[test]
+fn a_single_node_keeps_its_authority_once_it_has_a_disk() {
+    let disks = vec![DiskSettings::ssd(64)];
+    let mut world = single(Settings { disks, ..Settings::default() });
+    let root = world.answer_of(0, "tls authority");
+    expect(&mut world, "tls certificates", "lost at reboot");
+    world.lay_out(0, "disk0");
+    world.run_for(SECOND);
+    expect(&mut world, "tls certificates", "tls/authority.secret");
+    world.crash(0);
+    world.restart(0);
+    assert_eq!(world.answer_of(0, "tls authority"), root);
+    world.answer_of(0, "put tls/web.pem nonsense");
+    expect(&mut world, "tls reload", "tls/web.pem: no certificate in PEM format");
+    expect(&mut world, "net fetch https://127.0.0.1/", "200 OK");
+}
+
+#[test]
+fn a_certificate_is_renewed_after_a_day() {
+    let mut world = single(Settings::default());
+    let mut expiry_after = |hours: u64| {
+        world.run_for(Duration::from_secs(hours * 3600));
+        expect(&mut world, "net fetch https://127.0.0.1/", "200 OK");
+        let config = tls(&mut world, 0).config.clone().unwrap().unwrap();
+        config.identity.expires_unix_secs
+    };
+    let first = expiry_after(0);
+    assert_eq!(expiry_after(23), first);
+    assert!(expiry_after(1) >= first + 86_400);
+}
+
+#[test]
+fn without_a_clock_there_is_no_tls() {
+    let mut world = single(Settings { rtc: None, ..Settings::default() });
+    expect(&mut world, "net fetch https://127.0.0.1/", "TLS needs the date");
+}
