@@ -181,8 +181,8 @@ limits! {
     EXTENSION_HEADERS_MAX = 8;
     /// ICMP errors sent per second (RFC 1812, RFC 4443).
     ICMP_ERRORS_PER_S = 100;
-    /// UDP sockets.
-    UDP_SOCKETS_MAX = 32;
+    /// UDP sockets: 32 for the kernel's services, and one for each flow of a load balancer.
+    UDP_SOCKETS_MAX = 32 + 256;
     /// Datagrams queued at one socket; half of what one tick can bring.
     UDP_QUEUE_MAX = 64;
     /// Datagrams queued at all sockets.

@@ -190,6 +190,7 @@ impl Config {
             "node" => self.cluster.node = Some(membership::parse_node(value)?),
             "cluster-key" => self.cluster.key = Some(Secret::parse(value)?),
             "peers" => self.cluster.peers = membership::parse_peers(value)?,
+            "region" => self.cluster.region = Some(membership::parse_region(value)?),
             "founders" => self.cluster.founders = Some(membership::parse_founders(value)?),
             "store" => self.is_store_open = parse_store(value)?,
             "alert" => self.add_alert(value)?,

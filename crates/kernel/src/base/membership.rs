@@ -1,12 +1,15 @@
 //! Which cluster a machine belongs to, as its configuration says.
 
-use super::fixed::Vec;
+use super::fixed::{Text, Vec};
 use super::token::Secret;
 use crate::limits::CLUSTER_ADDRESSES_MAX;
 use core::net::{IpAddr, Ipv4Addr};
 
 /// Length of the prefix of the network between nodes.
 pub const CLUSTER_PREFIX: u8 = 24;
+
+/// A group of machines that are close to each other.
+pub type Region = Text<32>;
 
 #[derive(Clone, Debug)]
 pub struct Membership {
@@ -18,6 +21,8 @@ pub struct Membership {
     pub founders: Option<u8>,
     /// Nodes that broadcasts do not reach.
     pub peers: Vec<IpAddr, CLUSTER_ADDRESSES_MAX>,
+    /// The mesh prefers instances in this region.
+    pub region: Option<Region>,
 }
 
 impl Membership {
@@ -26,6 +31,7 @@ impl Membership {
         key: None,
         founders: None,
         peers: Vec::new(),
+        region: None,
     };
 
     /// The address of the second network port.
@@ -44,6 +50,15 @@ pub fn parse_founders(value: &str) -> Result<u8, &'static str> {
     let founders = value.parse().ok();
     let founders = founders.filter(|founders| (1..=32).contains(founders));
     founders.ok_or("must be a number from 1 to 32")
+}
+
+pub fn parse_region(value: &str) -> Result<Region, &'static str> {
+    let region = Region::cut_from(value);
+    let is_valid = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-';
+    match !value.is_empty() && !region.is_cut() && value.bytes().all(is_valid) {
+        true => Ok(region),
+        false => Err("must be at most 32 letters, digits and -"),
+    }
 }
 
 pub fn parse_peers(value: &str) -> Result<Vec<IpAddr, CLUSTER_ADDRESSES_MAX>, &'static str> {

@@ -5,6 +5,7 @@
 
 use super::backend::Backend;
 use crate::base::prng::Prng;
+use core::net::IpAddr;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Algorithm {
@@ -120,6 +121,13 @@ pub fn digest(bytes: &[u8]) -> u64 {
         (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3)
     });
     mix(hash)
+}
+
+pub fn digest_of_address(address: IpAddr) -> u64 {
+    match address {
+        IpAddr::V4(address) => digest(&address.octets()),
+        IpAddr::V6(address) => digest(&address.octets()),
+    }
 }
 
 /// The end of MurmurHash3: every bit in changes half of the bits out.

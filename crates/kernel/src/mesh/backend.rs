@@ -1,6 +1,6 @@
 //! A back end: where it is, whether it gets connections, and how they went.
 //!
-//! Invariant: it gets new ones only while it is healthy and nobody has taken it out of service.
+//! Invariant: it gets new ones only while checks have not found it unhealthy and nobody has taken it out of service.
 
 use super::algorithm::digest;
 use super::breaker::{self, Breaker};
@@ -10,6 +10,7 @@ use super::rate::Rate;
 use crate::base::fixed::Text;
 use crate::base::histogram::Histogram;
 use crate::base::log::Level;
+use crate::base::membership::Region;
 use crate::base::time::{Duration, Instant};
 use crate::net::packet::Endpoint;
 use crate::subsystem::Around;
@@ -32,6 +33,8 @@ pub enum Duty {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum State {
     Healthy,
+    /// Its last check failed, but too few in a row to make it unhealthy.
+    Degraded,
     Unhealthy,
     Draining,
     Offline,
@@ -41,6 +44,7 @@ impl State {
     pub const fn name(self) -> &'static str {
         match self {
             Self::Healthy => "healthy",
+            Self::Degraded => "degraded",
             Self::Unhealthy => "unhealthy",
             Self::Draining => "draining",
             Self::Offline => "offline",
@@ -72,6 +76,9 @@ pub struct Backend {
     pub number: Number,
     pub address: Endpoint,
     pub weight: u8,
+    pub region: Option<Region>,
+    /// This node has a region, and the back end has another.
+    pub is_remote: bool,
     pub duty: Duty,
     pub health: Health,
     pub breaker: Breaker,
@@ -102,6 +109,8 @@ impl Backend {
             number: Number(0),
             address,
             weight,
+            region: None,
+            is_remote: false,
             duty: Duty::Active,
             health: Health::new(),
             breaker: Breaker::default(),
@@ -124,9 +133,15 @@ impl Backend {
         match self.duty {
             Duty::Draining => State::Draining,
             Duty::Offline => State::Offline,
-            Duty::Active if self.health.is_well && is_closed => State::Healthy,
-            Duty::Active => State::Unhealthy,
+            Duty::Active if !self.health.is_well || !is_closed => State::Unhealthy,
+            Duty::Active if self.health.has_failed => State::Degraded,
+            Duty::Active => State::Healthy,
         }
+    }
+
+    /// Only the back ends with the lowest rank get traffic: healthy before degraded, then near before remote.
+    pub const fn rank(&self) -> (bool, bool) {
+        (self.health.has_failed, self.is_remote)
     }
 
     /// May it be asked when nobody else can? Failures count less than checks then.

@@ -6,7 +6,7 @@ use crate::base::time::{Duration, Instant};
 
 const FAILURES_MAX: u8 = 3;
 const WAIT_LEAST: Duration = Duration::from_secs(1);
-const WAIT_MOST: Duration = Duration::from_secs(30);
+const WAIT_MOST: Duration = Duration::from_secs(4);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum State {
@@ -16,10 +16,20 @@ pub enum State {
     HalfOpen,
 }
 
+impl State {
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Closed => "closed",
+            Self::Open => "open",
+            Self::HalfOpen => "half-open",
+        }
+    }
+}
+
 #[derive(Clone, Debug, Default)]
 pub struct Breaker {
     /// In a row.
-    failures: u8,
+    pub failures: u8,
     /// Set while it is not closed.
     until: Option<Instant>,
     wait: Duration,
@@ -95,7 +105,7 @@ mod tests {
             breaker.on_failure(at(0));
         }
         let mut now = at(1000);
-        for seconds in [2, 4, 8, 16, 30, 30] {
+        for seconds in [2, 4, 4, 4] {
             assert_eq!(breaker.state(now), State::HalfOpen);
             breaker.on_try(now);
             assert!(!breaker.on_failure(now));

@@ -3,7 +3,7 @@
 use super::affinity::Affinity;
 use super::algorithm::{Algorithm, choose};
 use super::backend::{Backend, Duty, Number, State};
-use super::health::Thresholds;
+use super::health::{Health, Thresholds};
 use super::probe::{Check, Probe};
 use super::{BACKENDS_MAX, breaker};
 use crate::base::fixed::Text;
@@ -43,6 +43,8 @@ impl Default for Rules {
 pub struct Group {
     pub rules: Rules,
     backends: Vec<Backend>,
+    /// Checks of removed back ends, whose connections are still to be closed.
+    abandoned: Vec<Probe>,
     affinity: Affinity,
     prng: Prng,
     numbers: u32,
@@ -60,6 +62,7 @@ impl Group {
         Self {
             rules,
             backends: Vec::new(),
+            abandoned: Vec::new(),
             affinity: Affinity::default(),
             prng: Prng::new(seed),
             numbers: 0,
@@ -88,8 +91,21 @@ impl Group {
         if self.at(address)?.open > 0 {
             return Err(BUSY);
         }
-        self.backends.retain(|it| it.address != address);
+        self.at(address)?.is_leaving = true;
+        self.forget_left();
         Ok(())
+    }
+
+    fn forget_left(&mut self) {
+        let left = self
+            .backends
+            .extract_if(.., |it| it.is_leaving && it.open == 0);
+        self.abandoned.extend(left.filter_map(|it| it.probe));
+    }
+
+    /// Has it given back all its connections?
+    pub fn is_empty(&self) -> bool {
+        self.backends.is_empty() && self.abandoned.is_empty()
     }
 
     /// Has these back ends from now on, each with its weight. Others get nothing new, and go with their last
@@ -108,7 +124,7 @@ impl Group {
                 None => Duty::Draining,
             };
         }
-        self.backends.retain(|it| !it.is_leaving || it.open > 0);
+        self.forget_left();
         for (address, weight) in wanted {
             // One that is known is as it should be; one too many is counted.
             let _ = self.add(*address, *weight);
@@ -149,21 +165,26 @@ impl Group {
             .count()
     }
 
+    /// What each back end gets of the connections that those in `tried` did not take.
+    pub fn shares<'a>(
+        &self,
+        now: Instant,
+        tried: &'a [Number],
+    ) -> impl Fn(&Backend) -> u64 + use<'a> {
+        let (best, slow_start) = (self.best_rank(now, tried), self.rules.slow_start);
+        move |backend| match best {
+            _ if tried.contains(&backend.number) => 0,
+            Some(best) if backend.rank() == best => backend.share(now, slow_start),
+            // A try costs less than a certain error, so failures count only while others are left.
+            None if backend.is_last_hope() => u64::from(backend.weight),
+            _ => 0,
+        }
+    }
+
     /// Who gets a connection of this client, which these did not take.
     pub fn choose(&mut self, now: Instant, client: u64, tried: &[Number]) -> Option<Number> {
-        let Rules {
-            algorithm,
-            slow_start,
-            stick,
-            ..
-        } = self.rules;
-        // A try costs less than a certain error, so failures count only while others are left.
-        let has_others = self.has_others(now, tried);
-        let share = |backend: &Backend| match tried.contains(&backend.number) {
-            true => 0,
-            false if !has_others && backend.is_last_hope() => u64::from(backend.weight),
-            false => backend.share(now, slow_start),
-        };
+        let (algorithm, stick) = (self.rules.algorithm, self.rules.stick);
+        let share = self.shares(now, tried);
         let known = self.affinity.find(now, client, stick);
         let mut known = self
             .backends
@@ -188,11 +209,16 @@ impl Group {
 
     /// Is there one that can answer, besides these?
     pub fn has_others(&self, now: Instant, tried: &[Number]) -> bool {
-        let mut others = self
+        self.best_rank(now, tried).is_some()
+    }
+
+    fn best_rank(&self, now: Instant, tried: &[Number]) -> Option<(bool, bool)> {
+        let others = self
             .backends
             .iter()
             .filter(|it| !tried.contains(&it.number));
-        others.any(|it| it.share(now, self.rules.slow_start) > 0)
+        let able = others.filter(|it| it.share(now, self.rules.slow_start) > 0);
+        able.map(Backend::rank).min()
     }
 
     /// It has taken a connection, or answered.
@@ -215,11 +241,14 @@ impl Group {
 
     /// Begins checks, and takes their results.
     pub fn check(&mut self, now: Instant, streams: &mut dyn Streams) {
-        self.backends.retain(|it| !it.is_leaving || it.open > 0);
-        let rules = &self.rules;
-        if rules.check == Check::None {
-            return;
+        self.forget_left();
+        if self.rules.check == Check::None {
+            return self.end_checks(streams);
         }
+        self.abandoned
+            .drain(..)
+            .for_each(|probe| probe.end(streams));
+        let rules = &self.rules;
         for backend in &mut self.backends {
             if backend.probe.is_none() && backend.check_at <= now && backend.duty != Duty::Offline {
                 backend.check_at = now + rules.interval;
@@ -235,6 +264,8 @@ impl Group {
             let problem = result.as_ref().err().map(|problem| problem.as_str());
             if backend.health.on_check(problem.is_none(), rules.thresholds) {
                 backend.turn(now, problem);
+            } else if matches!(backend.state(now), State::Healthy | State::Degraded) {
+                backend.problem.set_cut(problem.unwrap_or_default());
             }
             if problem.is_none() && backend.breaker.state(now) == breaker::State::HalfOpen {
                 backend.breaker.on_success();
@@ -269,9 +300,15 @@ impl Group {
         }
     }
 
-    /// Gives back what checks have taken.
+    /// Closes the connections of checks and forgets their results.
     pub fn end_checks(&mut self, streams: &mut dyn Streams) {
+        self.abandoned
+            .drain(..)
+            .for_each(|probe| probe.end(streams));
         for backend in &mut self.backends {
+            if core::mem::replace(&mut backend.health, Health::new()).has_failed {
+                backend.problem.set_cut("");
+            }
             if let Some(probe) = backend.probe.take() {
                 probe.end(streams);
             }
@@ -388,5 +425,41 @@ mod tests {
         }
         assert_eq!(states, [0, 0, 0, 0, 1, 1, 1, 1]);
         assert_eq!(streams.in_use(), 3, "the servers' ends of three checks");
+    }
+
+    #[test]
+    fn one_failed_check_moves_traffic_away_unless_nobody_else_is_left() {
+        let mut group = group(Rules::default(), 1..=2);
+        for has_passed in [true, false] {
+            group.backends[0]
+                .health
+                .on_check(has_passed, group.rules.thresholds);
+        }
+        assert_eq!(group.backends[0].state(at(0)), State::Degraded);
+        assert_eq!(
+            [(); 3].map(|()| group.choose(at(0), 0, &[])),
+            [Some(Number(2)); 3]
+        );
+        assert_eq!(group.choose(at(0), 0, &[Number(2)]), Some(Number(1)));
+    }
+
+    #[test]
+    fn removing_a_back_end_closes_its_check() {
+        let check = Check::Http {
+            path: "/".into(),
+            expected: "".into(),
+        };
+        let mut group = group(
+            Rules {
+                check,
+                ..Rules::default()
+            },
+            1..=1,
+        );
+        let mut streams = MemoryStreams::default();
+        group.check(at(0), &mut streams);
+        assert_eq!((streams.in_use(), group.remove(end(1))), (2, Ok(())));
+        group.check(at(0), &mut streams);
+        assert_eq!(streams.in_use(), 1, "the server's end");
     }
 }

@@ -11,6 +11,8 @@ pub struct Thresholds {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Health {
     pub is_well: bool,
+    /// Was the last check a failure?
+    pub has_failed: bool,
     /// Results in a row that contradict that.
     against: u8,
 }
@@ -20,12 +22,14 @@ impl Health {
     pub const fn new() -> Self {
         Self {
             is_well: true,
+            has_failed: false,
             against: u8::MAX - 1,
         }
     }
 
     /// Takes the result of a check; says whether the state has changed.
     pub const fn on_check(&mut self, has_passed: bool, thresholds: Thresholds) -> bool {
+        self.has_failed = !has_passed;
         if has_passed == self.is_well {
             self.against = 0;
             return false;
@@ -37,10 +41,8 @@ impl Health {
         };
         let has_changed = self.against >= needed;
         if has_changed {
-            *self = Self {
-                is_well: has_passed,
-                against: 0,
-            };
+            self.is_well = has_passed;
+            self.against = 0;
         }
         has_changed
     }

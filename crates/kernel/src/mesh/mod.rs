@@ -12,6 +12,7 @@ pub mod gateway;
 mod group;
 mod health;
 mod options;
+mod overview;
 mod pipe;
 mod probe;
 mod proxy_protocol;

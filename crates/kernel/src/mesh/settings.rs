@@ -27,11 +27,13 @@ pub struct Settings {
     pub rules: Rules,
     /// Of a balancer: how long a connection may be silent. Of a service: how long an answer may take.
     pub timeout: Duration,
+    /// A balancer takes datagrams instead of connections.
+    pub is_udp: bool,
     /// Back ends learn the client's address by the PROXY protocol.
     pub tells_client: bool,
     /// What a service takes; everything if 0.
     pub requests_per_s: u64,
-    /// The header that `source` goes by, instead of the client's address.
+    /// The header or `cookie:NAME` that `source` goes by, instead of the client's address.
     pub hash_header: Box<str>,
 }
 
@@ -40,6 +42,7 @@ impl Default for Settings {
         Self {
             rules: Rules::default(),
             timeout: Duration::from_secs(3600),
+            is_udp: false,
             tells_client: false,
             requests_per_s: 0,
             hash_header: Box::default(),
@@ -48,6 +51,19 @@ impl Default for Settings {
 }
 
 impl Settings {
+    /// A UDP server need not listen on TCP, and nothing but silence ends a flow.
+    pub fn of_udp() -> Self {
+        Self {
+            rules: Rules {
+                check: Check::None,
+                ..Rules::default()
+            },
+            timeout: Duration::from_secs(30),
+            is_udp: true,
+            ..Self::default()
+        }
+    }
+
     pub fn of_service() -> Self {
         Self {
             timeout: Duration::from_secs(15),
@@ -71,7 +87,7 @@ pub fn invalid_address(word: &str) -> Failure {
 }
 
 const SPAN: &str = "a time such as 10s, at most 1h";
-const COUNT: &str = "a number from 1 to 100";
+pub const COUNT: &str = "a number from 1 to 100";
 
 pub const SHARED_OPTIONS: &[Choice<Settings>] = &[
     Choice {
@@ -180,7 +196,7 @@ pub const SERVICE_OPTIONS: &[Choice<Settings>] = &[
     },
     Choice {
         name: "--hash",
-        expected: "the name of a header",
+        expected: "the name of a header, or cookie:NAME",
         set: |settings, word| {
             settings.hash_header = word.into();
             settings.rules.algorithm = Algorithm::Source;
@@ -204,7 +220,7 @@ fn span(word: &str) -> Option<Duration> {
     parse_span(word).filter(|span| within.contains(span))
 }
 
-fn count(word: &str) -> Option<u8> {
+pub fn count(word: &str) -> Option<u8> {
     let number = word.parse().ok();
     number.filter(|number| (1..=WEIGHT_MAX).contains(number))
 }

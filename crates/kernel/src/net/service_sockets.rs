@@ -9,7 +9,7 @@ use super::packet::{Endpoint, protocol};
 use super::ports::Ports;
 use super::segment::SegmentSink;
 use super::stream::{ServicePorts, Streams, TcpStreams};
-use super::udp::{UdpError, UdpSocket};
+use super::udp::{Datagram, UdpError, UdpSocket};
 use crate::base::fixed::{Full, Vec};
 use crate::base::tenant::Tenant;
 use crate::base::time::{Duration, Instant};
@@ -73,6 +73,50 @@ impl Network {
             stack.udp.close(socket);
         }
         offered.map(|()| socket).map_err(|Full| UdpError::Full)
+    }
+
+    /// Undoes `open_datagrams`.
+    pub fn close_datagrams(
+        &mut self,
+        now: Instant,
+        (ports, handlers): (&mut dyn Ports, &mut DeviceHandlers),
+        socket: UdpSocket,
+    ) {
+        let stack = &mut self.stack;
+        if let Some(port) = stack.udp.port(socket) {
+            stack.firewall.withdraw(Tenant::KERNEL, protocol::UDP, port);
+        }
+        Outlet {
+            stack,
+            ports,
+            handlers,
+            now,
+        }
+        .close_udp(socket);
+    }
+
+    /// Replies to the datagrams that have arrived at a socket, where `reply` has a reply.
+    pub fn answer_datagrams(
+        &mut self,
+        now: Instant,
+        (ports, handlers): (&mut dyn Ports, &mut DeviceHandlers),
+        socket: UdpSocket,
+        reply: &mut dyn FnMut(&Datagram) -> Option<alloc::vec::Vec<u8>>,
+    ) {
+        let stack = &mut self.stack;
+        let mut outlet = Outlet {
+            stack,
+            ports,
+            handlers,
+            now,
+        };
+        while let Some(datagram) = outlet.take_udp(socket) {
+            if let Some(reply) = reply(&datagram) {
+                // The client asks again if its reply is lost.
+                let _ = outlet.send_udp(socket, datagram.remote, &reply);
+            }
+            outlet.release_udp(datagram);
+        }
     }
 
     /// Our address in the network in which other machines are likely to be ours: that of the

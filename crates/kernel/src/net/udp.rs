@@ -23,6 +23,9 @@ const EPHEMERAL_FIRST: u16 = 49_152;
 /// Ports that are tried before it counts as full: many times the number of sockets.
 const EPHEMERAL_TRIES: usize = 16 * UDP_SOCKETS_MAX;
 
+/// Queues that are allocated at boot; further sockets allocate theirs as datagrams arrive.
+const READY_QUEUES: usize = 32;
+
 pub type UdpSocket = Handle;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -126,12 +129,11 @@ pub struct Udp {
 }
 
 impl Udp {
-    /// Takes all the memory that it will ever use.
     pub fn new() -> Self {
         let queue = |_| VecDeque::with_capacity(UDP_QUEUE_MAX);
         Self {
             sockets: Pool::default(),
-            queues: (0..UDP_SOCKETS_MAX).map(queue).collect(),
+            queues: (0..READY_QUEUES).map(queue).collect(),
             held: 0,
             held_most: 0,
             refused: 0,
@@ -177,7 +179,9 @@ impl Udp {
 
     /// Forgets the socket. What it holds must be taken and released before.
     pub fn close(&mut self, socket: UdpSocket) {
-        if let Some(socket) = self.sockets.remove(socket) {
+        if let Some(socket) = self.sockets.remove(socket)
+            && self.queues.len() < READY_QUEUES
+        {
             self.queues.push(socket.queue);
         }
     }

@@ -9,6 +9,10 @@ export const PAGES = [
     ["net/neighbours", "Neighbours"], ["net/sockets", "Sockets"], ["net/names", "DNS"], ["dhcp/status", "DHCP lease"],
     ["firewall/status", "Firewall"], ["firewall/list", "Firewall rules"], ["api/status", "API"],
     ["api/requests", "Last requests"]]],
+  ["services", "Services", [["containers/list", "Containers", "whole"], ["mesh/status", "Mesh", "whole"],
+    ["mesh/instances", "Instances"], ["mesh/metrics", "Traffic to instances"], ["mesh/routes", "Routes"],
+    ["mesh/services", "Canaries and mirrors"], ["lb/status", "Load balancers", "whole"], ["lb/health", "Servers"],
+    ["lb/metrics", "Traffic to servers"]]],
   ["security", "Security", [["audit/compliance", "Requirements", "whole"], ["tpm/status", "Measured boot"],
     ["security/status", "Policy"], ["audit/status", "Audit trail"], ["security/policies", "Rules of the policy"],
     ["cap/list", "Rights", "whole"], ["tpm/log", "Measurements", "whole"]]],
@@ -73,11 +77,11 @@ function shown(key, value) {
 
 const CHIPS = {
   good: ["up", "bound", "driven", "running", "allow", "online", "ok", "established", "preferred", "reachable", "ready", "yes", "info",
-    "attested", "joined", "leads", "follows", "tpm", "met", "measured", "allowed", "passes", "the chain is intact"],
+    "healthy", "attested", "joined", "leads", "follows", "tpm", "met", "measured", "allowed", "passes", "the chain is intact"],
   warn: ["warn", "stale", "deprecated", "tentative", "idle", "selecting", "requesting", "renewing", "rebinding", "probing", "refused",
-    "warning", "unknown", "pending", "measuring", "software (not attested)", "software"],
+    "degraded", "draining", "warning", "unknown", "pending", "measuring", "software (not attested)", "software"],
   bad: ["error", "gone", "duplicate", "down", "failed", "deny", "drop",
-    "critical", "violated", "denied", "denies", "not attested: a measurement is missing"],
+    "unhealthy", "critical", "violated", "denied", "denies", "not attested: a measurement is missing"],
 };
 const CHIP_COLUMNS = ["state", "level", "action", "link", "default",
   "measured_boot", "registers", "kept_by", "outcome", "effect", "says", "result", "in", "newest_in"];

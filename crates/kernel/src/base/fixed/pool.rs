@@ -101,7 +101,9 @@ impl<T, const N: usize> Pool<T, N> {
     }
 
     pub fn iter(&self) -> impl Iterator<Item = (Handle, &T)> {
-        self.slots.iter().enumerate().filter_map(|(index, slot)| {
+        // Freed slots are taken before new ones, so those behind the high-water mark were never used.
+        let slots = self.slots.iter().take(self.high_water);
+        slots.enumerate().filter_map(|(index, slot)| {
             let handle = Handle {
                 slot: index as u32,
                 generation: slot.generation,

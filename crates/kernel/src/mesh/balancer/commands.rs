@@ -5,6 +5,7 @@ use crate::base::report::Report;
 use crate::mesh::backend::Duty;
 use crate::mesh::gateway::registry::endpoint;
 use crate::mesh::options::{offer, read};
+use crate::mesh::overview;
 use crate::mesh::settings::{
     BACKEND_OPTIONS, BALANCER_OPTIONS, SHARED_OPTIONS, Settings, invalid_address, invalid_name,
     name,
@@ -15,22 +16,22 @@ use crate::subsystem::*;
 
 const NAME: Argument = required("NAME", Word::Text);
 const BACKEND: Argument = required("ADDRESS:PORT", Word::Text);
-const PORT: Word = Word::Number {
-    least: 1,
-    most: 65_535,
-};
 
 pub const ROWS: Rows = &[command(
     Group::Network,
     "lb",
-    "balance TCP connections over several servers",
-    "Options of create: --algorithm roundrobin|leastconn|source|random, --check tcp|none|/PATH, --expect TEXT in the answer to that path, --interval TIME, --rise COUNT, --fall COUNT, --slow-start TIME, --stick TIME, --timeout TIME, --send-proxy v2. Option of add: --weight 1..100.",
+    "balance TCP and UDP traffic over several servers",
+    "PORT is a number such as 8080, or 53/udp. Options of create: --algorithm roundrobin|leastconn|source|random, --check tcp|none|/PATH, --expect TEXT in the answer to that path, --interval TIME, --rise COUNT, --fall COUNT, --slow-start TIME, --stick TIME, --timeout TIME, --send-proxy v2. Option of add: --weight 1..100.",
     actions! {
         "status" [] "list load balancers", LOOK, look(status);
         "show" [NAME] "show a load balancer's servers", LOOK, look(show);
+        "backends" [] "list the servers of all load balancers", LOOK, look(overview::backends::<Balancers>);
+        "health" [] "show the results of health checks", LOOK, look(overview::health::<Balancers>);
+        "metrics" [] "show requests, latency and errors per server", LOOK, look(overview::metrics::<Balancers>);
+        "policy" [NAME, required("ALGORITHM", Word::Text)] "change a load balancer's algorithm", ADMINISTER, change(policy);
         "create" [
             NAME,
-            required("PORT", PORT),
+            required("PORT", Word::Text),
             any_number_of("OPTION", Word::Phrase(|words, say| offer(words, &[SHARED_OPTIONS, BALANCER_OPTIONS], say))),
         ] "open a port whose connections are balanced", ADMINISTER, change(create);
         "delete" [NAME] "close a load balancer's port and connections", ADMINISTER, change(delete);
@@ -50,7 +51,7 @@ pub const ROWS: Rows = &[command(
 
 fn status(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
     let now = around.now();
-    let columns = columns![name port algorithm servers healthy open connections refused];
+    let columns = columns![name port protocol algorithm servers healthy open connections refused];
     let mut table = report.table("load balancers", columns);
     for balancer in around.get::<Balancers>().list() {
         let group = &balancer.group;
@@ -58,6 +59,7 @@ fn status(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Fail
         table.row(cells! {
             balancer.name.as_str(),
             u64::from(balancer.port),
+            if balancer.settings.is_udp { "udp" } else { "tcp" },
             group.rules.algorithm.name(),
             group.backends().len(),
             group.healthy(now),
@@ -90,10 +92,14 @@ fn show(call: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Fai
 fn create(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
     let word = call.text(0).unwrap_or_default();
     let name = name(word).ok_or_else(|| invalid_name(word))?;
-    let port = call.number(1).unwrap_or_default() as u16;
-    let mut settings = Settings::default();
+    let (port, mut settings) = port(call.text(1).unwrap_or_default())?;
     let options = call.arguments.get(2..).unwrap_or_default();
-    read(options, &[SHARED_OPTIONS, BALANCER_OPTIONS], &mut settings)?;
+    let of_tcp = if settings.is_udp {
+        &[]
+    } else {
+        BALANCER_OPTIONS
+    };
+    read(options, &[SHARED_OPTIONS, of_tcp], &mut settings)?;
     let seed = u64::from_le_bytes(around.seed());
     around.with(|balancers: &mut Balancers, around| {
         let network = around.get_mut::<Network>();
@@ -103,11 +109,42 @@ fn create(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<T
     Ok(Then::Done)
 }
 
+/// The number, and the defaults of its protocol.
+fn port(word: &str) -> Result<(u16, Settings), Failure> {
+    let (number, settings) = match word.strip_suffix("/udp") {
+        Some(number) => (number, Settings::of_udp()),
+        None => (
+            word.strip_suffix("/tcp").unwrap_or(word),
+            Settings::default(),
+        ),
+    };
+    match number.parse() {
+        Ok(port @ 1..) => Ok((port, settings)),
+        _ => Err(Failure::malformed(format_args!(
+            "invalid port \"{}\"; expected 1 to 65535, such as 8080 or 53/udp",
+            shown(word)
+        ))),
+    }
+}
+
+fn policy(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
+    let [name, algorithm] = [0, 1].map(|index| call.text(index).unwrap_or_default());
+    let balancer = around.get_mut::<Balancers>().find(name)?;
+    read(
+        &["--algorithm", algorithm],
+        &[SHARED_OPTIONS],
+        &mut balancer.settings,
+    )?;
+    balancer.group.rules.algorithm = balancer.settings.rules.algorithm;
+    report
+        .text("")
+        .line(format_args!("{name} now uses {algorithm}"));
+    Ok(Then::Done)
+}
+
 fn delete(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
     let name = call.text(0).unwrap_or_default();
-    around.with(|balancers: &mut Balancers, around| {
-        balancers.delete(name, around.get_mut::<Network>())
-    })?;
+    around.with(|balancers: &mut Balancers, around| balancers.delete(name, around))?;
     report.text("").line(format_args!("deleted {name}"));
     Ok(Then::Done)
 }

@@ -5,11 +5,13 @@
 //! sender has to keep.
 
 mod commands;
+mod flows;
 mod session;
 mod turn;
 
 pub use turn::ENTRY;
 
+use self::flows::Flows;
 use self::session::Session;
 use super::backend::{Backend, Duty};
 use super::group::Group;
@@ -20,12 +22,15 @@ use crate::net::network::Network;
 use crate::net::packet::Endpoint;
 use crate::net::stream::{ServicePorts, Streams};
 use crate::net::tcp::Audience;
-use crate::subsystem::Failure;
+use crate::net::udp::UdpSocket;
+use crate::subsystem::{Around, Failure};
 use alloc::vec::Vec;
 
 limits! {
     /// Load balancers of a node.
     BALANCERS_MAX = 8;
+    /// Clients of all UDP load balancers; the one that was silent longest makes room.
+    UDP_FLOWS_MAX = 256;
 }
 
 /// The list of events that TCP keeps for load balancers.
@@ -52,6 +57,8 @@ pub struct Balancer {
     number: u32,
     pub name: Name,
     pub port: u16,
+    /// Where a balancer for UDP listens.
+    socket: Option<UdpSocket>,
     pub settings: Settings,
     pub group: Group,
     pub counters: Counters,
@@ -62,6 +69,7 @@ pub struct Balancer {
 pub struct Balancers {
     all: Vec<Balancer>,
     sessions: Sessions<Session>,
+    flows: Flows,
     ports: ServicePorts,
     numbers: u32,
     high_water: usize,
@@ -75,6 +83,7 @@ impl Balancers {
         Self {
             all: Vec::new(),
             sessions: Sessions::default(),
+            flows: Flows::default(),
             ports: ServicePorts::heard_by(AUDIENCE),
             numbers: 0,
             high_water: 0,
@@ -98,13 +107,21 @@ impl Balancers {
             self.refused += 1;
             return Err("too many load balancers: 8 are possible; delete one".into());
         }
-        let opened = network.open_port(&mut self.ports, port, BACKLOG);
-        opened.map_err(|why| Failure::new(format_args!("port {port}: {why}")))?;
+        let socket = settings
+            .is_udp
+            .then(|| network.open_datagrams(port))
+            .transpose();
+        let socket = socket.map_err(|why| Failure::new(format_args!("{why}")))?;
+        if socket.is_none() {
+            let opened = network.open_port(&mut self.ports, port, BACKLOG);
+            opened.map_err(|why| Failure::new(format_args!("port {port}: {why}")))?;
+        }
         self.numbers += 1;
         self.all.push(Balancer {
             number: self.numbers,
             name,
             port,
+            socket,
             group: Group::new(settings.rules.clone(), seed),
             settings,
             counters: Counters::default(),
@@ -115,10 +132,16 @@ impl Balancers {
     }
 
     /// Its connections are closed in the next step.
-    fn delete(&mut self, name: &str, network: &mut Network) -> Result<(), &'static str> {
-        let port = self.find(name)?.port;
-        network.close_service(&mut self.ports, port);
-        self.find(name)?.is_deleted = true;
+    fn delete(&mut self, name: &str, around: &mut Around) -> Result<(), &'static str> {
+        let balancer = self.find(name)?;
+        balancer.is_deleted = true;
+        let (now, port, socket) = (around.now(), balancer.port, balancer.socket.take());
+        around.with(|network: &mut Network, around| match socket {
+            Some(socket) => {
+                network.close_datagrams(now, (&mut around.machine, &mut around.handlers), socket)
+            }
+            None => network.close_service(&mut self.ports, port),
+        });
         self.sessions.wake_all();
         Ok(())
     }
@@ -153,6 +176,9 @@ impl Balancers {
                 continue;
             }
             balancer.group.check(now, streams);
+            if balancer.settings.is_udp {
+                continue;
+            }
             for _ in 0..ACCEPTS_A_STEP {
                 let Some(client) = streams.accept(balancer.port) else {
                     break;
@@ -179,7 +205,8 @@ impl Balancers {
             true => Some(Instant::ZERO),
             false => it.group.next_deadline(),
         });
-        checks.chain(self.sessions.next_deadline()).min()
+        let others = [self.sessions.next_deadline(), self.flows.next_deadline()];
+        checks.chain(others.into_iter().flatten()).min()
     }
 
     /// Is there nothing to do for it?

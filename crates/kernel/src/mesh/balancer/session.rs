@@ -2,7 +2,7 @@
 
 use super::Balancer;
 use crate::base::time::{Duration, Instant};
-use crate::mesh::algorithm::digest;
+use crate::mesh::algorithm::digest_of_address;
 use crate::mesh::backend::Number;
 use crate::mesh::pipe::{Fate, Pipe};
 use crate::mesh::proxy_protocol::{self, Header};
@@ -10,7 +10,6 @@ use crate::mesh::sessions::{self, Next};
 use crate::net::packet::Endpoint;
 use crate::net::stream::{ConnectError, StreamId, StreamState, Streams};
 use alloc::vec::Vec;
-use core::net::IpAddr;
 
 /// A SYN that was lost is sent once more by then.
 const CONNECT_WITHIN: Duration = Duration::from_secs(2);
@@ -61,11 +60,7 @@ impl sessions::Session for Session {
 
 impl Session {
     pub fn new(now: Instant, balancer: u32, client: StreamId, peer: Option<Endpoint>) -> Self {
-        let key = match peer.map(|peer| peer.address) {
-            Some(IpAddr::V4(address)) => digest(&address.octets()),
-            Some(IpAddr::V6(address)) => digest(&address.octets()),
-            None => 0,
-        };
+        let key = peer.map_or(0, |peer| digest_of_address(peer.address));
         Self {
             balancer,
             client,

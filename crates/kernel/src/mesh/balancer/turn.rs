@@ -6,6 +6,8 @@ use crate::base::measurement::{Value, Visit, hand_out};
 use crate::base::metric::Usage;
 use crate::base::time::Instant;
 use crate::mesh::backend::State;
+use crate::mesh::group::Group;
+use crate::mesh::overview::Groups;
 use crate::mesh::{self, BACKENDS_MAX};
 use crate::net::network::Network;
 use crate::subsystem::{Around, Entry, Subsystem};
@@ -30,6 +32,12 @@ impl Balancers {
     }
 }
 
+impl Groups for Balancers {
+    fn groups(&self) -> impl Iterator<Item = (&str, &Group)> {
+        self.list().map(|it| (it.name.as_str(), &it.group))
+    }
+}
+
 impl Subsystem for Balancers {
     fn step(&mut self, around: &mut Around) {
         if self.is_idle() {
@@ -39,7 +47,8 @@ impl Subsystem for Balancers {
         around.with(|network: &mut Network, around| {
             let outside = (&mut around.machine as _, &mut *around.handlers);
             let ports = self.ports.clone();
-            network.with_sockets(now, outside, &ports, |streams, _| {
+            network.with_sockets(now, outside, &ports, |streams, datagrams| {
+                self.flows.step(now, &mut self.all, datagrams);
                 Balancers::step(self, now, streams);
             });
         });
@@ -54,6 +63,7 @@ impl Subsystem for Balancers {
         visit(&usage!(
             BALANCERS_MAX, used: self.all.len(), high_water: self.high_water, refused: self.refused
         ));
+        visit(&self.flows.usage());
         let groups = self.all.iter().map(|it| &it.group);
         let usages = groups.map(|it| {
             usage!(

@@ -69,8 +69,10 @@ impl Session {
             return Some(Next::Over);
         };
         let link = *link;
-        let up = asked.body.pass(self.client, link.server, streams);
-        let down = answer.body.pass(link.server, self.client, streams);
+        let up = asked.pass((self.client, link.server), around.registry, streams);
+        let down = answer
+            .body
+            .pass(link.server, self.client, streams, &mut |_| ());
         let (Ok(up), Ok(down)) = (up, down) else {
             return Some(self.give_up(around, streams));
         };

@@ -2,8 +2,12 @@
 
 use super::body::Body;
 use super::message::Request;
+use super::mirror::RequestCopy;
+use super::registry::Registry;
 use crate::base::time::Instant;
 use crate::mesh::backend::Number;
+use crate::net::http::BadChunk;
+use crate::net::stream::{StreamId, Streams};
 use alloc::vec::Vec;
 
 pub struct Asked {
@@ -23,6 +27,8 @@ pub struct Asked {
     pub key: u64,
     pub since: Instant,
     pub tried: Vec<Number>,
+    /// For a mirror, until the body is complete.
+    pub copy: Option<RequestCopy>,
 }
 
 impl Asked {
@@ -41,7 +47,23 @@ impl Asked {
             key,
             since: now,
             tried: Vec::new(),
+            copy: None,
         }
+    }
+
+    /// Passes on what has arrived of the body; says how much.
+    pub fn pass(
+        &mut self,
+        (client, server): (StreamId, StreamId),
+        registry: &mut Registry,
+        streams: &mut dyn Streams,
+    ) -> Result<usize, BadChunk> {
+        let mut keep = |bytes: &[u8]| self.copy.iter_mut().for_each(|copy| copy.extend(bytes));
+        let passed = self.body.pass(client, server, streams, &mut keep)?;
+        if self.body.is_done() {
+            registry.copies.complete.extend(self.copy.take());
+        }
+        Ok(passed)
     }
 
     /// May it be sent to another instance?

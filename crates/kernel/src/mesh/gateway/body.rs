@@ -28,7 +28,7 @@ impl Body {
     }
 
     /// Says how many of the bytes belong to it, the marks of chunks included.
-    fn advance(&mut self, bytes: &[u8]) -> Result<usize, BadChunk> {
+    pub fn advance(&mut self, bytes: &[u8]) -> Result<usize, BadChunk> {
         match self {
             Self::Length(left) => {
                 let count = (bytes.len() as u64).min(*left);
@@ -55,6 +55,7 @@ impl Body {
         from: StreamId,
         to: StreamId,
         streams: &mut dyn Streams,
+        on_passed: &mut dyn FnMut(&[u8]),
     ) -> Result<usize, BadChunk> {
         let mut moved = 0;
         while moved < STEP_BYTES && !self.is_done() {
@@ -70,6 +71,7 @@ impl Body {
                 self.advance(&piece[..written])?;
             }
             streams.consume(from, written);
+            on_passed(&piece[..written]);
             moved += written;
             if written == 0 || written < count {
                 break;
@@ -101,7 +103,9 @@ mod tests {
             streams.window = 3;
             let mut heard = std::vec::Vec::new();
             while !body.is_done() {
-                let moved = body.pass(near, server, &mut streams).expect("it is valid");
+                let moved = body
+                    .pass(near, server, &mut streams, &mut |_| ())
+                    .expect("it is valid");
                 assert!(moved > 0, "it stands still");
                 heard.extend(streams.take(far));
             }

@@ -1,8 +1,10 @@
 //! `mesh`: services, their instances, and the routes to them.
 
 use super::explain::explain;
+use super::instance::{INSTANCE_OPTIONS, Instance};
 use super::registry::{ROUTE_OPTIONS, endpoint};
 use super::routes::Route;
+use super::service::Diversion;
 use super::{Gateway, INSTANCES_MAX, MESH_PORT, ROUTES_MAX, SERVICES_MAX};
 use crate::base::report::Report;
 use crate::base::time::Duration;
@@ -10,10 +12,11 @@ use crate::cluster::database;
 use crate::cluster::store::state::SERVICES;
 use crate::mesh::BACKENDS_MAX;
 use crate::mesh::options::{offer, read};
-use crate::mesh::settings::{self, BACKEND_OPTIONS, SERVICE_OPTIONS, SHARED_OPTIONS, Settings};
+use crate::mesh::overview;
+use crate::mesh::settings::{self, SERVICE_OPTIONS, SHARED_OPTIONS, Settings};
 use crate::net::http::Url;
 use crate::subsystem::*;
-use alloc::string::String;
+use alloc::string::{String, ToString};
 
 /// Longer than the store waits for a leader.
 const PATIENCE: Duration = Duration::from_secs(16);
@@ -21,14 +24,27 @@ const PATIENCE: Duration = Duration::from_secs(16);
 const SERVICE: Argument = required("SERVICE", Word::Text);
 const INSTANCE: Argument = required("ADDRESS:PORT", Word::Text);
 const ROUTE: Argument = required("ROUTE", Word::Text);
+const TARGET: Argument = required("TARGET", Word::Text);
+const PERCENT: Argument = required(
+    "PERCENT",
+    Word::Number {
+        least: 0,
+        most: 100,
+    },
+);
 
 pub const ROWS: Rows = &[command(
     Group::Network,
     "mesh",
     "route HTTP requests to services, the same way on every node",
-    "Every node accepts requests on port 8000. Options of set: --algorithm roundrobin|leastconn|source|random, --hash HEADER, --check tcp|none|/PATH, --expect TEXT, --interval TIME, --rise COUNT, --fall COUNT, --slow-start TIME, --stick TIME, --timeout TIME, --rate REQUESTS a second. Options of route: --host HOST, --path PATH, --header NAME=VALUE, --to SERVICE=SHARE, the last two repeatedly. Option of register: --weight 1..100.",
+    "Every node accepts requests on port 8000. Options of set: --algorithm roundrobin|leastconn|source|random, --hash HEADER|cookie:NAME, --check tcp|none|/PATH, --expect TEXT, --interval TIME, --rise COUNT, --fall COUNT, --slow-start TIME, --stick TIME, --timeout TIME, --rate REQUESTS a second. Options of route: --host HOST, --path PATH, --header NAME=VALUE, --to SERVICE=SHARE, the last two repeatedly. Options of register: --weight 1..100, --region REGION. A PERCENT of 0 ends a canary or a mirror.",
     actions! {
         "status" [] "list services", LOOK, look(status);
+        "services" [] "list services with their canaries and mirrors", LOOK, look(services);
+        "instances" [] "list the instances of all services", LOOK, look(instances);
+        "health" [] "show the results of health checks", LOOK, look(overview::health::<Gateway>);
+        "breakers" [] "show the circuit breakers", LOOK, look(overview::breakers::<Gateway>);
+        "metrics" [] "show requests, latency and errors per instance", LOOK, look(overview::metrics::<Gateway>);
         "show" [SERVICE] "show the instances of a service", LOOK, look(show);
         "routes" [] "list routes, the most exact one first", LOOK, look(routes);
         "explain" [required("URL", Word::Text), any_number_of("HEADER", Word::Text)]
@@ -36,7 +52,7 @@ pub const ROWS: Rows = &[command(
         "register" [
             SERVICE,
             INSTANCE,
-            any_number_of("OPTION", Word::Phrase(|words, say| offer(words, &[BACKEND_OPTIONS], say))),
+            any_number_of("OPTION", Word::Phrase(|words, say| offer(words, &[INSTANCE_OPTIONS], say))),
         ] "add an instance to a service", ADMINISTER, change(register);
         "deregister" [SERVICE, INSTANCE] "remove an instance; requests in progress may finish", ADMINISTER, change(deregister);
         "set" [
@@ -51,6 +67,8 @@ pub const ROWS: Rows = &[command(
             any_number_of("OPTION", Word::Phrase(|words, say| offer(words, &[ROUTE_OPTIONS], say))),
         ] "add a route, or replace it", ADMINISTER, change(route);
         "unroute" [ROUTE] "remove a route", ADMINISTER, change(unroute);
+        "canary" [SERVICE, TARGET, PERCENT] "send a part of a service's requests to another one", ADMINISTER, change(canary);
+        "mirror" [SERVICE, TARGET, PERCENT] "copy requests to another service and discard its answers", ADMINISTER, change(mirror);
     },
 )];
 
@@ -70,6 +88,47 @@ fn status(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Fail
             counters.errors,
             counters.limited
         });
+    }
+    Ok(())
+}
+
+fn services(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
+    let mut table = report.table(
+        "services",
+        columns![service canary mirror copies_answered copies_dropped],
+    );
+    for service in &around.get::<Gateway>().registry.services {
+        let [canary, mirror] = [&service.canary, &service.mirror].map(|it| match it {
+            Some(Diversion { to, percent }) => alloc::format!("{percent} % to {to}"),
+            None => "none".into(),
+        });
+        table.row(cells! {
+            service.name.as_str(),
+            canary.as_str(),
+            mirror.as_str(),
+            service.counters.mirrored,
+            service.counters.mirrors_dropped
+        });
+    }
+    Ok(())
+}
+
+fn instances(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
+    let mut table = report.table(
+        "instances",
+        columns![service instance state weight region open],
+    );
+    for service in &around.get::<Gateway>().registry.services {
+        for it in service.group.backends() {
+            table.row(cells! {
+                service.name.as_str(),
+                it.address.to_string().as_str(),
+                it.state(around.now()).name(),
+                u64::from(it.weight),
+                it.region.as_deref().unwrap_or("any"),
+                it.open
+            });
+        }
     }
     Ok(())
 }
@@ -109,7 +168,11 @@ fn explain_url(call: &Call<'_>, around: &Around, report: &mut Report) -> Result<
 
 fn register(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
     let field = instance(call)?;
-    read(options(call, 2), &[BACKEND_OPTIONS], &mut 1)?;
+    read(
+        options(call, 2),
+        &[INSTANCE_OPTIONS],
+        &mut Instance::default(),
+    )?;
     let registry = &around.get::<Gateway>().registry;
     let instances = registry.services.iter().map(|it| it.group.backends().len());
     let own = registry.named(call.text(0).unwrap_or_default());
@@ -172,6 +235,47 @@ fn unroute(call: &Call<'_>, _: &mut Around, _: &mut Report) -> Result<Then, Fail
     ))
 }
 
+fn canary(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
+    divert(call, around, "canary", "go to")
+}
+
+fn mirror(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
+    divert(call, around, "mirror", "are copied to")
+}
+
+fn divert(call: &Call<'_>, around: &Around, kind: &str, verb: &str) -> Result<Then, Failure> {
+    let (name, target) = (name(call)?, call.text(1).unwrap_or_default());
+    let field = alloc::format!("{kind} {name}");
+    let Some(percent @ 1..) = call.number(2) else {
+        return Ok(write(
+            &field,
+            None,
+            alloc::format!("removed the {kind} of {name}"),
+        ));
+    };
+    let registry = &around.get::<Gateway>().registry;
+    if let Some(unknown) = [&name, target]
+        .into_iter()
+        .find(|it| registry.named(it).is_none())
+    {
+        return Err(Failure::new(format_args!(
+            "no service \"{}\"; see mesh services",
+            shown(unknown)
+        )));
+    }
+    if name.as_str() == target {
+        return Err(Failure::new(format_args!(
+            "a service cannot be its own {kind}"
+        )));
+    }
+    let done = alloc::format!("{percent} % of the requests for {name} {verb} {target}");
+    Ok(write(
+        &field,
+        Some(&alloc::format!("{target} {percent}")),
+        done,
+    ))
+}
+
 fn options<'a, 'c>(call: &'c Call<'a>, from: usize) -> &'c [&'a str] {
     call.arguments.get(from..).unwrap_or_default()
 }
@@ -202,7 +306,7 @@ fn write(field: &str, value: Option<&str>, done: String) -> Then {
             return Err(Failure::new(format_args!("{}", error.trim_end())));
         }
         if is_removal && reply.starts_with(":0") {
-            return Err("there is none; see mesh status and mesh routes".into());
+            return Err("not found; see mesh services, mesh instances and mesh routes".into());
         }
         cx.say(format_args!("{done}"));
         Ok(())

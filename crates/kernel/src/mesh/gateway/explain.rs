@@ -1,6 +1,7 @@
 //! Which way a request would take, and why: what `mesh explain` shows.
 
 use super::Gateway;
+use super::registry::Registry;
 use super::routes::Facts;
 use super::service::Service;
 use crate::base::fixed::Text;
@@ -8,6 +9,7 @@ use crate::base::report::{Report, Value};
 use crate::base::time::Instant;
 use crate::net::http::{Host, Url};
 use crate::subsystem::Failure;
+use alloc::boxed::Box;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
@@ -61,16 +63,37 @@ pub fn explain(
     }
     let own = [(facts.named().into(), 1)];
     let to = taken.map_or(&own[..], |route| &route.to);
-    let all: u64 = to.iter().map(|(_, weight)| u64::from(*weight)).sum();
+    instances(registry, now, &with_canaries(registry, to), report);
+    Ok(())
+}
+
+/// The services' shares after their canaries have taken theirs.
+fn with_canaries<'a>(registry: &'a Registry, to: &'a [(Box<str>, u8)]) -> Vec<(&'a str, u64)> {
+    let mut shares = Vec::new();
+    for (name, weight) in to {
+        let canary = registry.named(name).and_then(|it| it.canary.as_ref());
+        let canary = canary.filter(|it| registry.named(&it.to).is_some());
+        let (weight, percent) = (
+            u64::from(*weight),
+            canary.map_or(0, |it| u64::from(it.percent)),
+        );
+        shares.push((&**name, weight * (100 - percent)));
+        shares.extend(canary.map(|it| (it.to.as_str(), weight * percent)));
+    }
+    shares
+}
+
+fn instances(registry: &Registry, now: Instant, to: &[(&str, u64)], report: &mut Report) {
+    let all: u64 = to.iter().map(|(_, weight)| weight).sum();
     let columns = columns![service share_ratio instance state part_ratio];
     let mut table = report.table("instances", columns);
     for (name, weight) in to {
         let share = Value::Ratio {
-            of: (*weight).into(),
+            of: *weight,
             to: all,
         };
         let Some(service) = registry.named(name) else {
-            table.row(cells! { &**name, share, Value::Unknown, "no such service", Value::Unknown });
+            table.row(cells! { *name, share, Value::Unknown, "no such service", Value::Unknown });
             continue;
         };
         let parts = parts(service, now);
@@ -78,15 +101,13 @@ pub fn explain(
         for (backend, part) in service.group.backends().iter().zip(parts) {
             let address = Text::<64>::format(format_args!("{}", backend.address));
             let part = Value::Ratio { of: part, to: sum };
-            table.row(cells! { &**name, share, address.as_str(), backend.state(now).name(), part });
+            table.row(cells! { *name, share, address.as_str(), backend.state(now).name(), part });
         }
     }
-    Ok(())
 }
 
 /// What each instance gets of all requests for the service.
 fn parts(service: &Service, now: Instant) -> Vec<u64> {
-    let slow_start = service.settings.rules.slow_start;
-    let backends = service.group.backends().iter();
-    backends.map(|it| it.share(now, slow_start)).collect()
+    let share = service.group.shares(now, &[]);
+    service.group.backends().iter().map(share).collect()
 }

@@ -141,6 +141,15 @@ impl<'a> Request<'a> {
         found.map(|it| it.value)
     }
 
+    pub fn cookie(&self, name: &str) -> Option<&'a [u8]> {
+        let mut pairs = self.header("cookie")?.split(|byte| *byte == b';');
+        pairs.find_map(|pair| {
+            pair.trim_ascii()
+                .strip_prefix(name.as_bytes())?
+                .strip_prefix(b"=")
+        })
+    }
+
     /// May it be sent twice without doing more than once (RFC 9110, 9.2.2)?
     pub fn is_repeatable(&self) -> bool {
         let methods = ["GET", "HEAD", "OPTIONS", "PUT", "DELETE", "TRACE"];

@@ -9,8 +9,12 @@ mod body;
 mod budget;
 mod commands;
 mod explain;
+mod heads;
 mod idle;
+mod instance;
 mod message;
+mod mirror;
+mod names;
 pub mod registry;
 pub mod routes;
 mod service;
@@ -22,7 +26,10 @@ pub mod workload;
 
 pub use turn::ENTRY;
 
+use self::heads::Heads;
 use self::idle::Idle;
+use self::mirror::Mirrors;
+use self::names::NameServer;
 use self::registry::Registry;
 use self::session::{Around, Session};
 use super::sessions::Sessions;
@@ -39,6 +46,12 @@ limits! {
     ROUTES_MAX = 256;
     /// Connections to instances that wait for another request.
     IDLE_CONNECTIONS_MAX = 256;
+    /// Copies of requests on their way to mirrors.
+    MIRRORS_MAX = 32;
+    /// Bytes of a request that is mirrored.
+    MIRROR_BYTES_MAX = 32 * 1024;
+    /// Bytes of headers of all requests in the mesh beyond 2 KiB each; at most 1/32 of the heap.
+    LONG_HEADS_BYTES_MAX = 8 << 20;
 }
 
 /// Where every node takes requests for services.
@@ -50,6 +63,9 @@ const ACCEPTS_A_STEP: usize = 256;
 
 pub struct Gateway {
     pub registry: Registry,
+    heads: Heads,
+    mirrors: Mirrors,
+    names: NameServer,
     sessions: Sessions<Session>,
     idle: Idle,
     ports: ServicePorts,
@@ -59,9 +75,12 @@ pub struct Gateway {
 }
 
 impl Gateway {
-    pub fn new() -> Self {
+    pub fn new(heap_bytes: usize) -> Self {
         Self {
             registry: Registry::new(1),
+            heads: Heads::new(heap_bytes),
+            mirrors: Mirrors::default(),
+            names: NameServer::default(),
             sessions: Sessions::default(),
             idle: Idle::default(),
             ports: ServicePorts::heard_by(AUDIENCE),
@@ -88,21 +107,20 @@ impl Gateway {
             idle: &mut self.idle,
         };
         self.sessions.step(now, streams, &mut |session, streams| {
-            session.step(around, streams)
+            self.heads.step(session, around, streams)
         });
+        self.mirrors.step(around, streams);
         self.idle.sweep(now, streams);
     }
 
     fn next_deadline(&self) -> Option<Instant> {
         let services = self.registry.services.iter();
         let checks = services.filter_map(|it| it.group.next_deadline());
-        let others = [self.sessions.next_deadline(), self.idle.next_deadline()];
+        let others = [
+            self.sessions.next_deadline(),
+            self.idle.next_deadline(),
+            self.mirrors.next_deadline(),
+        ];
         checks.chain(others.into_iter().flatten()).min()
-    }
-}
-
-impl Default for Gateway {
-    fn default() -> Self {
-        Self::new()
     }
 }

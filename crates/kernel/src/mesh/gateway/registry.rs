@@ -5,15 +5,18 @@
 //! Limits: `SERVICES_MAX`, `INSTANCES_MAX`, `ROUTES_MAX`.
 
 use super::asked::Asked;
+use super::instance::{INSTANCE_OPTIONS, Instance};
 use super::message::{Refusal, Request};
+use super::mirror::Copies;
 use super::routes::{Facts, Route};
-use super::service::Service;
+use super::service::{Diversion, Service};
 use super::{INSTANCES_MAX, ROUTES_MAX, SERVICES_MAX};
+use crate::base::membership::Region;
 use crate::base::prng::Prng;
 use crate::base::time::Instant;
-use crate::mesh::algorithm::digest;
+use crate::mesh::algorithm::{digest, digest_of_address};
 use crate::mesh::options::{Choice, read};
-use crate::mesh::settings::{self, BACKEND_OPTIONS, SERVICE_OPTIONS, SHARED_OPTIONS, Settings};
+use crate::mesh::settings::{self, SERVICE_OPTIONS, SHARED_OPTIONS, Settings};
 use crate::net::http::Status;
 use crate::net::packet::Endpoint;
 use alloc::string::String;
@@ -74,6 +77,9 @@ pub const ROUTE_OPTIONS: &[Choice<Route>] = &[
 pub struct Registry {
     pub services: Vec<Service>,
     pub routes: Vec<Route>,
+    /// This node's.
+    pub region: Option<Region>,
+    pub copies: Copies,
     numbers: u32,
     prng: Prng,
 }
@@ -83,6 +89,8 @@ impl Registry {
         Self {
             services: Vec::new(),
             routes: Vec::new(),
+            region: None,
+            copies: Copies::default(),
             numbers: 0,
             prng: Prng::new(seed),
         }
@@ -90,7 +98,8 @@ impl Registry {
 
     /// Becomes what the fields say. What they say as before stays as it is, with its counts.
     pub fn learn<'a>(&mut self, fields: impl Iterator<Item = (&'a str, &'a str)>) {
-        let mut instances: Vec<(String, Endpoint, u8)> = Vec::new();
+        let mut instances: Vec<(String, Endpoint, Instance)> = Vec::new();
+        let mut diversions = Vec::new();
         let mut settings: Vec<(String, Settings)> = Vec::new();
         self.routes.clear();
         for (field, value) in fields {
@@ -106,10 +115,10 @@ impl Registry {
                     settings.push((name.into(), wanted));
                 }
                 ["instance", name, address] if instances.len() < INSTANCES_MAX => {
-                    let mut weight = 1;
-                    let _ = read(&value, &[BACKEND_OPTIONS], &mut weight);
+                    let mut instance = Instance::default();
+                    let _ = read(&value, &[INSTANCE_OPTIONS], &mut instance);
                     if let Some(address) = endpoint(address) {
-                        instances.push((name.into(), address, weight));
+                        instances.push((name.into(), address, instance));
                     }
                 }
                 ["route", name] if self.routes.len() < ROUTES_MAX => {
@@ -120,12 +129,32 @@ impl Registry {
                     let _ = read(&value, &[ROUTE_OPTIONS], &mut route);
                     self.routes.push(route);
                 }
+                [kind @ ("canary" | "mirror"), name] => {
+                    diversions.push((kind, name, Diversion::parse(&value)))
+                }
                 _ => {}
             }
         }
         self.routes.sort_by_key(Route::rank);
         // The order of a hash means nothing, and turns of instances should.
-        instances.sort();
+        instances.sort_by_key(|(_, address, _)| *address);
+        self.set_services(&settings, &instances);
+        for service in &mut self.services {
+            let find = |kind| {
+                let mut all = diversions.iter();
+                all.find(|it| (it.0, it.1) == (kind, service.name.as_str()))?
+                    .2
+                    .clone()
+            };
+            (service.canary, service.mirror) = (find("canary"), find("mirror"));
+        }
+    }
+
+    fn set_services(
+        &mut self,
+        settings: &[(String, Settings)],
+        instances: &[(String, Endpoint, Instance)],
+    ) {
         let named = settings.iter().map(|(name, _)| name);
         let mut names: Vec<_> = named
             .chain(instances.iter().map(|(name, ..)| name))
@@ -144,11 +173,20 @@ impl Registry {
             let wanted = settings.iter().find(|(it, _)| it == name);
             let wanted = wanted.map_or_else(Settings::of_service, |(_, it)| it.clone());
             let own = instances.iter().filter(|(service, ..)| service == name);
-            let own: Vec<_> = own
-                .map(|(_, address, weight)| (*address, *weight))
+            let weights: Vec<_> = own
+                .clone()
+                .map(|(_, address, it)| (*address, it.weight))
                 .collect();
-            if let Some(service) = self.service(name, wanted) {
-                service.group.sync(&own);
+            let here = self.region.clone();
+            let Some(service) = self.service(name, wanted) else {
+                continue;
+            };
+            service.group.sync(&weights);
+            for (_, address, Instance { region, .. }) in own {
+                if let Ok(backend) = service.group.at(*address) {
+                    backend.is_remote = here.is_some() && region.is_some() && here != *region;
+                    backend.region = region.clone();
+                }
             }
         }
     }
@@ -156,7 +194,7 @@ impl Registry {
     /// Removed services stay until their last request has ended.
     pub fn forget_left(&mut self) {
         self.services
-            .retain(|it| !it.is_leaving || !it.group.backends().is_empty());
+            .retain(|it| !it.is_leaving || !it.group.is_empty());
     }
 
     /// The service of that name with these settings, new or known.
@@ -194,6 +232,17 @@ impl Registry {
             Some(route) => route.draw(&mut self.prng)?,
             None => facts.named(),
         };
+        let place = self.place_of_host(name)?;
+        let canary = self.services.get(place)?.canary.as_ref();
+        let canary = canary.and_then(|it| it.draw(&mut self.prng));
+        Some(
+            canary
+                .and_then(|name| self.place_of(name).ok())
+                .unwrap_or(place),
+        )
+    }
+
+    pub fn place_of_host(&self, name: &str) -> Option<usize> {
         let services = self.services.iter();
         self.place_of(name).ok().or_else(|| {
             // Case means nothing in names of hosts.
@@ -218,13 +267,32 @@ impl Registry {
         }
         let mut head = Vec::with_capacity(request.length + 64);
         request.write(client, &mut head);
-        let by_header = request.header(&service.settings.hash_header);
-        let key = match (by_header, client) {
-            (Some(value), _) => digest(value.trim_ascii()),
-            (None, IpAddr::V4(address)) => digest(&address.octets()),
-            (None, IpAddr::V6(address)) => digest(&address.octets()),
+        let hashed = &service.settings.hash_header;
+        let hashed = match hashed.strip_prefix("cookie:") {
+            Some(name) => request.cookie(name),
+            None => request.header(hashed),
         };
-        Ok(Asked::new(now, service.number, request, head, key))
+        let key = hashed.map_or_else(
+            || digest_of_address(client),
+            |value| digest(value.trim_ascii()),
+        );
+        let mut asked = Asked::new(now, service.number, request, head, key);
+        asked.copy = self
+            .mirror_of(place)
+            .filter(|_| !asked.upgrades)
+            .and_then(|mirror| self.copies.begin(self.services.get_mut(mirror)?, &asked));
+        Ok(asked)
+    }
+
+    /// The place of the service that gets a copy of this request.
+    fn mirror_of(&mut self, place: usize) -> Option<usize> {
+        let name = self
+            .services
+            .get(place)?
+            .mirror
+            .as_ref()?
+            .draw(&mut self.prng)?;
+        self.place_of(name).ok()
     }
 }
 

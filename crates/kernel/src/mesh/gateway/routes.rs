@@ -9,7 +9,7 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 
 /// What names of services end in.
-const DOMAIN: &str = ".mesh";
+pub const DOMAIN: &str = ".mesh";
 
 /// What is known of a request.
 pub struct Facts<'a> {

@@ -1,10 +1,11 @@
 //! A service: its instances, and how many requests it takes.
 
 use super::budget::Budget;
+use crate::base::prng::Prng;
 use crate::base::time::Instant;
 use crate::base::token_bucket::TokenBucket;
 use crate::mesh::group::Group;
-use crate::mesh::settings::{Name, Settings};
+use crate::mesh::settings::{self, Name, Settings};
 
 counters! {
     /// What became of the requests for a service.
@@ -17,6 +18,31 @@ counters! {
         errors,
         /// Requests beyond the limit of a service.
         limited,
+        /// Copies of requests that a service has answered.
+        mirrored,
+        /// Copies of requests that were too long or too many, or got no answer.
+        mirrors_dropped,
+    }
+}
+
+/// A part of a service's requests, and the other service that gets it.
+#[derive(Clone)]
+pub struct Diversion {
+    pub to: Name,
+    pub percent: u8,
+}
+
+impl Diversion {
+    pub fn parse(words: &[&str]) -> Option<Self> {
+        Some(Self {
+            to: settings::name(words.first()?)?,
+            percent: settings::count(words.get(1)?)?,
+        })
+    }
+
+    /// The service, if this request is of that part.
+    pub fn draw(&self, prng: &mut Prng) -> Option<&str> {
+        (prng.below(100) < self.percent.into()).then_some(self.to.as_str())
     }
 }
 
@@ -28,6 +54,10 @@ pub struct Service {
     pub group: Group,
     pub counters: Counters,
     pub budget: Budget,
+    /// Answers requests instead of this service.
+    pub canary: Option<Diversion>,
+    /// Gets copies of requests.
+    pub mirror: Option<Diversion>,
     /// It was removed, and works on its last requests.
     pub is_leaving: bool,
     limiter: Option<TokenBucket>,
@@ -43,6 +73,8 @@ impl Service {
             group,
             counters: Counters::default(),
             budget: Budget::default(),
+            canary: None,
+            mirror: None,
             is_leaving: false,
             limiter: None,
         };

@@ -100,6 +100,12 @@ impl Session {
         }
     }
 
+    /// What its heads take of the heap.
+    pub fn head_bytes(&self) -> usize {
+        let asked = self.asked.as_ref().map_or(0, |asked| asked.head.capacity());
+        asked + self.heard.capacity() + self.out.capacity()
+    }
+
     pub fn service<'r>(&self, registry: &'r mut Registry) -> Option<&'r mut Service> {
         registry.get(self.asked.as_ref()?.service)
     }
@@ -261,7 +267,7 @@ impl Session {
         let rest = asked.head.get(asked.sent..).unwrap_or_default();
         asked.sent += streams.write(server, rest);
         if asked.sent == asked.head.len() {
-            let passed = asked.body.pass(self.client, server, streams);
+            let passed = asked.pass((self.client, server), around.registry, streams);
             asked.has_begun |= passed != Ok(0);
             if passed.is_err() {
                 self.let_go(link, around, streams);

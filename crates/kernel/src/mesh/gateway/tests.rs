@@ -19,7 +19,7 @@ struct Lab {
 impl Lab {
     /// A service with instances at the ports 1 and 2, which take turns.
     fn new(options: &str) -> Self {
-        let mut gateway = Gateway::new();
+        let mut gateway = Gateway::new(16 << 20);
         let options = std::format!("--check none {options}");
         let fields = [
             ("service web", options.trim()),
@@ -232,4 +232,103 @@ fn another_protocol_passes_through_once_both_want_it() {
     assert!(told.ends_with("\r\n\r\nhello"));
     lab.say(client, "frames");
     assert_eq!(lab.heard(server), "frames");
+}
+
+impl Lab {
+    /// `web` at port 1, `other` at port 3, and these fields.
+    fn with(fields: &[(&str, &str)]) -> Self {
+        let mut lab = Self::new("");
+        let services = [
+            ("service web", "--check none"),
+            ("service other", "--check none"),
+            ("instance web 10.0.0.1:1", "--region north"),
+            ("instance other 10.0.0.1:3", ""),
+        ];
+        lab.gateway.registry.region = crate::base::membership::parse_region("south").ok();
+        lab.gateway
+            .registry
+            .learn(fields.iter().copied().chain(services));
+        lab
+    }
+
+    /// Copies that `other` has answered, and those that were dropped.
+    fn copies(&self) -> (u64, u64) {
+        let other = self.gateway.registry.named("other").expect("it exists");
+        (other.counters.mirrored, other.counters.mirrors_dropped)
+    }
+}
+
+#[test]
+fn a_mirror_gets_the_same_request_and_its_answer_goes_nowhere() {
+    let mut lab = Lab::with(&[("mirror web", "other 100")]);
+    let (most, last) = POST.split_at(POST.len() - 1);
+    let client = lab.ask(most);
+    lab.say(client, last);
+    let (server, mirror) = (lab.server(1), lab.server(3));
+    assert_eq!(lab.heard(mirror), lab.heard(server));
+    lab.say(
+        mirror,
+        "HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 500 No\r\nContent-Length: 2\r\n\r\nno",
+    );
+    lab.say(server, OK);
+    assert_eq!((lab.heard(client).as_str(), lab.copies()), (OK, (1, 0)));
+}
+
+#[test]
+fn a_silent_mirror_delays_nobody_and_holds_few_copies() {
+    let mut lab = Lab::with(&[("mirror web", "other 100")]);
+    let client = lab.ask(GET);
+    let server = lab.server(1);
+    for _ in 1..40 {
+        lab.heard(server);
+        lab.say(server, OK);
+        assert_eq!(lab.heard(client), OK);
+        lab.say(client, GET);
+    }
+    assert_eq!(lab.copies(), (0, 40 - super::MIRRORS_MAX as u64));
+    lab.now = lab.now + Duration::from_secs(15);
+    lab.step();
+    assert_eq!(lab.copies(), (0, 40));
+}
+
+#[test]
+fn another_region_is_asked_only_when_this_one_fails() {
+    let mut lab = Lab::with(&[("instance web 10.0.0.1:2", "--region south")]);
+    let clients = [(); 3].map(|()| lab.ask(GET));
+    assert_eq!(lab.streams.accept(1), None);
+    let near = lab.server(2);
+    lab.streams.abort(near);
+    lab.step();
+    let far = lab.server(1);
+    lab.say(far, OK);
+    assert_eq!(lab.heard(clients[0]), OK);
+}
+
+#[test]
+fn a_cookie_keeps_its_instance_whatever_other_cookies_say() {
+    let instance = |cookies: &str| {
+        let mut lab = Lab::new("--hash cookie:id");
+        lab.ask(&std::format!(
+            "GET / HTTP/1.1\r\nHost: web\r\nCookie: {cookies}\r\n\r\n"
+        ));
+        lab.streams.accept(1).is_some()
+    };
+    let first = (0..32).filter(|id| {
+        let alone = instance(&std::format!("id={id}"));
+        assert_eq!(instance(&std::format!("idle=1; id={id}; x=2")), alone);
+        alone
+    });
+    assert!((1..32).contains(&first.count()));
+}
+
+#[test]
+fn the_canary_of_a_service_gets_its_share() {
+    let mut registry = Lab::with(&[("canary web", "other 10")]).gateway.registry;
+    let (facts, other) = (
+        super::routes::Facts::new("web", "/", &|_| None),
+        registry.place_of_host("other"),
+    );
+    let canary = (0..100_000).filter(|_| registry.find(&facts) == other);
+    // A chi-square of 10.8, which chance exceeds once in a thousand times.
+    assert!(canary.count().abs_diff(10_000) < 312);
 }

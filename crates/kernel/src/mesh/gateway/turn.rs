@@ -8,6 +8,8 @@ use crate::base::metric::Usage;
 use crate::base::time::{Duration, Instant};
 use crate::cluster::database::Database;
 use crate::cluster::store::state::SERVICES;
+use crate::mesh::group::Group;
+use crate::mesh::overview::Groups;
 use crate::net::network::Network;
 use crate::subsystem::{Around, Entry, Subsystem};
 use alloc::boxed::Box;
@@ -16,7 +18,7 @@ use alloc::vec::Vec;
 pub const ENTRY: Entry = Entry {
     commands: &[super::commands::ROWS],
     limits: &[super::OWN],
-    ..Entry::of(|_| Box::<Gateway>::default())
+    ..Entry::of(|around| Box::new(Gateway::new(around.memory().heap_bytes as usize)))
 };
 
 /// Connections that say nothing are kept for so long.
@@ -37,6 +39,7 @@ impl Gateway {
             let name = core::str::from_utf8(name).ok()?;
             Some((name, core::str::from_utf8(value).ok()?))
         });
+        self.registry.region = around.boot().config.cluster.region.clone();
         self.registry.learn(texts);
     }
 
@@ -47,6 +50,10 @@ impl Gateway {
             return;
         }
         self.is_open = is_wanted;
+        match is_wanted {
+            true => self.names.open(around),
+            false => self.names.close(around),
+        }
         let network = around.get_mut::<Network>();
         if !is_wanted {
             return network.close_service(&mut self.ports, MESH_PORT);
@@ -77,6 +84,15 @@ impl Gateway {
     }
 }
 
+impl Groups for Gateway {
+    fn groups(&self) -> impl Iterator<Item = (&str, &Group)> {
+        self.registry
+            .services
+            .iter()
+            .map(|it| (it.name.as_str(), &it.group))
+    }
+}
+
 impl Subsystem for Gateway {
     fn step(&mut self, around: &mut Around) {
         self.learn(around);
@@ -86,6 +102,7 @@ impl Subsystem for Gateway {
         }
         let now = around.now();
         around.with(|network: &mut Network, around| {
+            self.names.step(&self.registry, network, around);
             let outside = (&mut around.machine as _, &mut *around.handlers);
             let ports = self.ports.clone();
             network.with_sockets(now, outside, &ports, |streams, _| {
@@ -100,6 +117,8 @@ impl Subsystem for Gateway {
     }
 
     fn visit_usages(&self, _: &Around, visit: &mut dyn FnMut(&Usage)) {
+        visit(&self.heads.usage());
+        visit(&self.registry.copies.usage());
         let services = &self.registry.services;
         let instances: usize = services.iter().map(|it| it.group.backends().len()).sum();
         for (name, most, used) in [
@@ -112,6 +131,9 @@ impl Subsystem for Gateway {
     }
 
     fn visit_measurements(&self, _: &Around, visit: &mut Visit<'_>) {
+        if self.is_open {
+            self.names.counters.visit(&[], visit);
+        }
         for service in &self.registry.services {
             let name = service.name.as_str();
             service.counters.visit(&[("service", name)], visit);

@@ -1,4 +1,4 @@
-//! DNS messages: writes queries, parses replies (RFC 1035, section 4).
+//! DNS messages: writes and parses queries and replies (RFC 1035, section 4).
 //!
 //! Nothing in a reply is believed: names may only point backwards, so they end; a record
 //! must lie inside of the message; counts are only an upper bound for what is looked at.
@@ -21,8 +21,10 @@ const RECURSION_DESIRED: u16 = 0x0100;
 const IS_REPLY: u16 = 0x8000;
 const OPCODE: u16 = 0x7800;
 const TRUNCATED: u16 = 0x0200;
+const AUTHORITATIVE: u16 = 0x0400;
 const NO_ERROR: u16 = 0;
 const NO_SUCH_NAME: u16 = 3;
+const REFUSED: u16 = 5;
 
 pub type Query = Vec<u8, QUERY_MAX>;
 
@@ -44,6 +46,86 @@ pub fn query(id: u16, name: &Name, kind: Kind) -> Query {
     add(&kind.number().to_be_bytes());
     add(&CLASS_IN.to_be_bytes());
     query
+}
+
+/// A query that a client has sent to this node.
+pub struct Question<'a> {
+    pub name: Name,
+    id: u16,
+    flags: u16,
+    number: u16,
+    /// The question as it came, because clients compare the case of its letters.
+    echo: &'a [u8],
+}
+
+/// What this node knows of a name.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Verdict {
+    Address {
+        address: IpAddr,
+        ttl_secs: u32,
+    },
+    NoSuchName,
+    /// The name is in another domain.
+    Refused,
+}
+
+impl<'a> Question<'a> {
+    /// `None` for anything but a single ordinary query; answering replies would start a loop.
+    pub fn parse(bytes: &'a [u8]) -> Option<Self> {
+        let mut reader = Reader { bytes, at: 0 };
+        let (id, flags, count) = (
+            reader.word().ok()?,
+            reader.word().ok()?,
+            reader.word().ok()?,
+        );
+        reader.at = HEADER;
+        let (name, number, class) = (
+            reader.name().ok()?,
+            reader.word().ok()?,
+            reader.word().ok()?,
+        );
+        let echo = bytes.get(HEADER..reader.at)?;
+        let is_query = flags & (IS_REPLY | OPCODE) == 0 && count == 1 && class == CLASS_IN;
+        is_query.then_some(Self {
+            name,
+            id,
+            flags,
+            number,
+            echo,
+        })
+    }
+
+    pub fn reply(&self, verdict: Verdict) -> alloc::vec::Vec<u8> {
+        let (code, record) = match verdict {
+            Verdict::Address { address, ttl_secs } => {
+                let (kind, octets) = match address {
+                    IpAddr::V4(address) => (Kind::A, address.octets().to_vec()),
+                    IpAddr::V6(address) => (Kind::Aaaa, address.octets().to_vec()),
+                };
+                let is_asked = kind.number() == self.number;
+                (AUTHORITATIVE, is_asked.then_some((ttl_secs, octets)))
+            }
+            Verdict::NoSuchName => (AUTHORITATIVE | NO_SUCH_NAME, None),
+            Verdict::Refused => (REFUSED, None),
+        };
+        let flags = IS_REPLY | self.flags & RECURSION_DESIRED | code;
+        let header = [self.id, flags, 1, record.is_some().into(), 0, 0];
+        let mut reply = header.map(u16::to_be_bytes).concat();
+        reply.extend(self.echo);
+        if let Some((ttl_secs, octets)) = record {
+            let asked_name = 0xc000 | HEADER as u16;
+            reply.extend(
+                [asked_name, self.number, CLASS_IN]
+                    .map(u16::to_be_bytes)
+                    .concat(),
+            );
+            reply.extend(ttl_secs.to_be_bytes());
+            reply.extend((octets.len() as u16).to_be_bytes());
+            reply.extend(octets);
+        }
+        reply
+    }
 }
 
 /// What a reply to our question says.

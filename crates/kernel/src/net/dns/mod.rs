@@ -11,6 +11,7 @@ pub(crate) mod tests;
 mod view;
 
 pub use host_lookup::HostLookup;
+pub use message::{Question, Verdict};
 pub use name::Name;
 pub use resolver::{LookupId, Resolver};
 pub use view::{Answer, CacheEntryView, DnsCounters, DnsView, Failure, Kind};

@@ -274,10 +274,10 @@ impl Lookup {
     }
 }
 
-/// Names that no server is asked about (RFC 6761, 6.3).
+/// Names that no server is asked about (RFC 6761, 6.3); every node is an entrance to the mesh.
 fn own_name(name: &Name, kind: Kind) -> Option<Answer> {
     let last = name.labels().last()?;
-    if last != "localhost" {
+    if !matches!(last, "localhost" | "mesh") {
         return None;
     }
     let mut addresses = FixedVec::new();

@@ -1,0 +1,222 @@
+//! UDP through a load balancer: each client has a socket towards its back end.
+//!
+//! Limits: `UDP_FLOWS_MAX`; the flow that was silent longest makes room.
+//! Invariant: a client gets datagrams only from the back end that it was given to.
+
+use super::{Balancer, UDP_FLOWS_MAX};
+use crate::base::metric::Usage;
+use crate::base::time::{Duration, Instant};
+use crate::mesh::algorithm::digest_of_address;
+use crate::mesh::backend::Number;
+use crate::net::datagram_sockets::{Datagrams, SocketId};
+use crate::net::packet::Endpoint;
+use alloc::vec::Vec;
+
+/// A server has failed if it does not answer a new client by then.
+const ANSWER_WITHIN: Duration = Duration::from_secs(2);
+
+#[derive(Default)]
+pub struct Flows {
+    all: Vec<Flow>,
+    payload: Vec<u8>,
+    high_water: usize,
+    evicted: u64,
+}
+
+struct Flow {
+    balancer: u32,
+    client: Endpoint,
+    socket: SocketId,
+    backend: Number,
+    moved: Instant,
+    ends: Instant,
+    /// Since when an answer is due.
+    asked: Option<Instant>,
+    /// When its first answer is overdue; `None` once it has come, and for protocols without answers.
+    fails: Option<Instant>,
+}
+
+impl Flows {
+    pub fn step(
+        &mut self,
+        now: Instant,
+        balancers: &mut [Balancer],
+        datagrams: &mut dyn Datagrams,
+    ) {
+        let mut payload = core::mem::take(&mut self.payload);
+        self.all.retain_mut(|flow| {
+            let balancer = flow.balancer(balancers);
+            let goes_on = balancer.is_some_and(|it| flow.step(now, it, &mut payload, datagrams));
+            if !goes_on {
+                flow.end(balancers, datagrams);
+            }
+            goes_on
+        });
+        for place in 0..balancers.len() {
+            while let Some(socket) = balancers[place].socket
+                && let Some(client) = receive(socket, &mut payload, datagrams)
+            {
+                match self.flow_of(now, client, (balancers, place), datagrams) {
+                    Some(flow) => flow.send(now, &mut balancers[place], &payload, datagrams),
+                    None => balancers[place].counters.refused += 1,
+                }
+            }
+        }
+        self.payload = payload;
+    }
+
+    fn flow_of(
+        &mut self,
+        now: Instant,
+        client: Endpoint,
+        (balancers, place): (&mut [Balancer], usize),
+        datagrams: &mut dyn Datagrams,
+    ) -> Option<&mut Flow> {
+        let key = (balancers[place].number, client);
+        if let Some(known) = self
+            .all
+            .iter()
+            .position(|it| (it.balancer, it.client) == key)
+        {
+            return self.all.get_mut(known);
+        }
+        if self.all.len() >= UDP_FLOWS_MAX {
+            let quietest = (0..self.all.len()).min_by_key(|index| self.all[*index].moved)?;
+            self.all.swap_remove(quietest).end(balancers, datagrams);
+            self.evicted += 1;
+        }
+        self.all
+            .push(Flow::open(now, client, &mut balancers[place], datagrams)?);
+        self.high_water = self.high_water.max(self.all.len());
+        self.all.last_mut()
+    }
+
+    pub fn next_deadline(&self) -> Option<Instant> {
+        self.all
+            .iter()
+            .flat_map(|it| [Some(it.ends), it.fails])
+            .flatten()
+            .min()
+    }
+
+    pub fn usage(&self) -> Usage {
+        usage!(UDP_FLOWS_MAX, used: self.all.len(), high_water: self.high_water, refused: self.evicted)
+    }
+}
+
+impl Flow {
+    fn open(
+        now: Instant,
+        client: Endpoint,
+        balancer: &mut Balancer,
+        datagrams: &mut dyn Datagrams,
+    ) -> Option<Self> {
+        balancer.counters.connections += 1;
+        let (socket, group) = (datagrams.open()?, &mut balancer.group);
+        let Some(backend) = group.choose(now, digest_of_address(client.address), &[]) else {
+            datagrams.close(socket);
+            return None;
+        };
+        group.get(backend)?.counters.connections += 1;
+        // Silence is no failure where no server ever answers, as with syslog.
+        let is_answered = group
+            .backends()
+            .iter()
+            .any(|it| it.counters.received_bytes > 0);
+        Some(Self {
+            balancer: balancer.number,
+            client,
+            socket,
+            backend,
+            moved: now,
+            ends: now,
+            asked: None,
+            fails: is_answered.then_some(now + ANSWER_WITHIN),
+        })
+    }
+
+    fn send(
+        &mut self,
+        now: Instant,
+        balancer: &mut Balancer,
+        payload: &[u8],
+        datagrams: &mut dyn Datagrams,
+    ) {
+        (self.moved, self.ends) = (now, now + balancer.settings.timeout);
+        let Some(backend) = balancer.group.get(self.backend) else {
+            return;
+        };
+        if !datagrams.send(self.socket, backend.address, payload) {
+            backend.counters.refused += 1;
+            return;
+        }
+        self.asked.get_or_insert(now);
+        backend.counters.requests += 1;
+        backend.counters.sent_bytes += payload.len() as u64;
+        backend.rate.add(now);
+    }
+
+    /// Passes answers on to the client; says whether the flow goes on.
+    fn step(
+        &mut self,
+        now: Instant,
+        balancer: &mut Balancer,
+        payload: &mut Vec<u8>,
+        datagrams: &mut dyn Datagrams,
+    ) -> bool {
+        let group = &mut balancer.group;
+        let (Some(socket), Some(backend)) = (balancer.socket, group.get(self.backend)) else {
+            return false;
+        };
+        let mut has_answered = false;
+        while let Some(sender) = receive(self.socket, payload, datagrams) {
+            if sender == backend.address {
+                has_answered = true;
+                backend.counters.received_bytes += payload.len() as u64;
+                backend.counters.broken += u64::from(!datagrams.send(socket, self.client, payload));
+            }
+        }
+        let is_in_service = !backend.is_cut() && backend.health.is_well;
+        if has_answered {
+            if let Some(asked) = self.asked.take() {
+                backend.counters.latency.add(now.since(asked));
+            }
+            (self.moved, self.ends, self.fails) = (now, now + balancer.settings.timeout, None);
+            group.on_success(now, self.backend);
+        } else if self.fails.is_some_and(|at| at <= now) {
+            backend.counters.refused += 1;
+            group.on_failure(now, self.backend, "no answer within 2 s");
+            return false;
+        }
+        is_in_service && now < self.ends
+    }
+
+    fn balancer<'a>(&self, balancers: &'a mut [Balancer]) -> Option<&'a mut Balancer> {
+        balancers.iter_mut().find(|it| it.number == self.balancer)
+    }
+
+    fn end(&self, balancers: &mut [Balancer], datagrams: &mut dyn Datagrams) {
+        datagrams.close(self.socket);
+        if let Some(backend) = self
+            .balancer(balancers)
+            .and_then(|it| it.group.get(self.backend))
+        {
+            backend.on_end();
+        }
+    }
+}
+
+/// Copies the next datagram to `payload`; says who sent it.
+fn receive(
+    socket: SocketId,
+    payload: &mut Vec<u8>,
+    datagrams: &mut dyn Datagrams,
+) -> Option<Endpoint> {
+    let mut sender = None;
+    datagrams.receive(socket, &mut |from, bytes| {
+        payload.clear();
+        payload.extend_from_slice(bytes);
+        sender = Some(from);
+    });
+    sender
+}

@@ -1,0 +1,119 @@
+//! Answers DNS queries for `SERVICE.mesh` with the address that was asked.
+//!
+//! Every node is an entrance to all services, and the client has just reached this one. Other names are refused: the
+//! node is no resolver for others.
+
+use super::registry::Registry;
+use super::routes::DOMAIN;
+use crate::base::log::Level;
+use crate::net::dns::{Question, Verdict};
+use crate::net::network::Network;
+use crate::net::udp::UdpSocket;
+use crate::subsystem::Around;
+use alloc::vec::Vec;
+use core::net::IpAddr;
+
+const DNS_PORT: u16 = 53;
+/// Clients soon turn to another node when this one is gone.
+const TTL_SECS: u32 = 5;
+
+counters! {
+    /// What became of DNS queries.
+    pub struct Counters: "mesh_dns" {
+        /// DNS queries for names in the mesh.
+        answered,
+        /// DNS queries for other domains.
+        refused,
+        /// Datagrams that were no DNS query.
+        malformed,
+    }
+}
+
+#[derive(Default)]
+pub struct NameServer {
+    socket: Option<UdpSocket>,
+    pub counters: Counters,
+}
+
+impl NameServer {
+    pub fn open(&mut self, around: &mut Around) {
+        match around.get_mut::<Network>().open_datagrams(DNS_PORT) {
+            Ok(socket) => self.socket = Some(socket),
+            Err(why) => around.note(Level::Warn, "mesh", format_args!("cannot serve DNS: {why}")),
+        }
+    }
+
+    pub fn step(&mut self, registry: &Registry, network: &mut Network, around: &mut Around) {
+        let Some(socket) = self.socket else { return };
+        let now = around.now();
+        let outside = (&mut around.machine as _, &mut *around.handlers);
+        network.answer_datagrams(now, outside, socket, &mut |query| {
+            self.reply(registry, query.local.address, query.payload())
+        });
+    }
+
+    pub fn close(&mut self, around: &mut Around) {
+        let Some(socket) = self.socket.take() else {
+            return;
+        };
+        around.with(|network: &mut Network, around| {
+            network.close_datagrams(
+                around.now(),
+                (&mut around.machine, &mut around.handlers),
+                socket,
+            );
+        });
+    }
+
+    fn reply(&mut self, registry: &Registry, address: IpAddr, query: &[u8]) -> Option<Vec<u8>> {
+        let Some(question) = Question::parse(query) else {
+            self.counters.malformed += 1;
+            return None;
+        };
+        let name = question.name.as_str();
+        let Some(service) = name.strip_suffix(DOMAIN) else {
+            self.counters.refused += 1;
+            return Some(question.reply(Verdict::Refused));
+        };
+        self.counters.answered += 1;
+        let is_known = registry.place_of_host(service).is_some()
+            || registry
+                .routes
+                .iter()
+                .any(|route| route.host.eq_ignore_ascii_case(name));
+        Some(question.reply(match is_known {
+            true => Verdict::Address {
+                address,
+                ttl_secs: TTL_SECS,
+            },
+            false => Verdict::NoSuchName,
+        }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::prng::Prng;
+
+    const QUERY: &[u8] = b"id\x01\0\0\x01\0\0\0\0\0\0\x03wEb\x04mesh\0\0\x01\0\x01";
+
+    #[test]
+    fn replies_are_never_answered_and_barely_longer_than_their_queries() {
+        let (mut server, mut registry) = (NameServer::default(), Registry::new(1));
+        registry.learn([("instance web 10.0.0.9:80", "")].into_iter());
+        let mut ask = |query: &[u8]| server.reply(&registry, [10, 0, 0, 1].into(), query);
+        assert!(ask(QUERY).is_some_and(|reply| reply.ends_with(&[0, 4, 10, 0, 0, 1])));
+        let mut prng = Prng::new(1);
+        for _ in 0..100_000 {
+            let mut query = QUERY[..QUERY.len() - prng.below(2) as usize].to_vec();
+            for _ in 0..=prng.below(3) {
+                query[prng.below(25) as usize] = prng.next_u64() as u8;
+            }
+            if let Some(reply) = ask(&query) {
+                assert!(reply.len() <= query.len() + 16);
+                assert_eq!(ask(&reply), None);
+            }
+        }
+    }
+}

@@ -1,0 +1,158 @@
+//! The mesh and a UDP load balancer on a real network, beside clients and servers that misbehave.
+
+use std::fs::File;
+use std::io::{Read, Write};
+use std::net::{IpAddr, TcpListener, TcpStream, UdpSocket};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, ensure};
+use rayos_tests::form;
+use rayos_tests::lab::guest::Guest;
+use rayos_tests::lab::{GUEST, HOST, Lab};
+use xtask::qemu::devices::{Device, Role};
+
+const MESH_PORT: u16 = 8000;
+const WITHIN: Duration = Duration::from_secs(30);
+const GET: &str = "GET /favicon.ico HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n";
+
+#[test]
+fn the_mesh_serves_beside_idle_slow_and_silent_peers() -> anyhow::Result<()> {
+    let (idle, slow, mebibytes) = match form::is_long() {
+        true => (10_000, 2_000, 1024),
+        false => (400, 250, 128),
+    };
+    if !form::is_long() {
+        form::say_skipped("400 of 10,000 idle clients; `cargo xtask test --long` connects all");
+    }
+    let lab = Lab::new()?;
+    let image = lab.scratch().path().join("disk.img");
+    File::create(&image)?.set_len(64 << 20)?;
+    let disk = Device::new("disk0", Role::Disk(image));
+    let mut guest = Guest::boot(&lab.shape().memory_mib(mebibytes).virtio(disk))?;
+    guest.expect_reachable(&lab, IpAddr::V4(GUEST))?;
+    guest.lay_out()?;
+    guest.ask("mesh register localhost 127.0.0.1:80")?;
+    guest.ask(&format!("mesh register silent {HOST}:9001"))?;
+    guest.ask("mesh set silent --check none")?;
+    lab.within(|| crowd(idle, slow))?;
+    let heads = guest.ask("limits | where name=LONG_HEADS_BYTES_MAX")?;
+    ensure!(
+        *heads.column("limits", "refused")?[0] != 0,
+        "long heads were not limited"
+    );
+    names(&lab)?;
+    datagrams(&lab, &mut guest)?;
+    guest.is_well()
+}
+
+fn send(text: &str) -> anyhow::Result<TcpStream> {
+    let mut stream = TcpStream::connect_timeout(&(GUEST, MESH_PORT).into(), WITHIN)?;
+    stream.set_read_timeout(Some(WITHIN))?;
+    stream.write_all(text.as_bytes())?;
+    Ok(stream)
+}
+
+fn expect(stream: &mut TcpStream, status: u16) -> anyhow::Result<()> {
+    let mut answer = String::new();
+    stream.read_to_string(&mut answer)?;
+    ensure!(
+        answer.starts_with(&format!("HTTP/1.1 {status} ")),
+        "{answer}"
+    );
+    Ok(())
+}
+
+/// The median time of a well-behaved client's requests.
+fn latency() -> anyhow::Result<Duration> {
+    let mut times = Vec::new();
+    for _ in 0..51 {
+        let began = Instant::now();
+        expect(&mut send(GET)?, 200)?;
+        times.push(began.elapsed());
+    }
+    times.sort();
+    Ok(times[25])
+}
+
+fn crowd(idle: usize, slow: usize) -> anyhow::Result<()> {
+    let _silent_server = TcpListener::bind((HOST, 9001))?;
+    let many = |count, text: &str| {
+        (0..count)
+            .map(|_| send(text))
+            .collect::<anyhow::Result<Vec<_>>>()
+    };
+    let alone = latency()?;
+    let mut idle = many(idle, "")?;
+    let _unanswered = many(100, "GET / HTTP/1.1\r\nHost: silent\r\n\r\n")?;
+    let _not_reading = many(
+        10,
+        &"GET /page.css HTTP/1.1\r\nHost: localhost\r\n\r\n".repeat(40),
+    )?;
+    let _half_heads = many(slow, &format!("GET / HTTP/1.1\r\nX: {}", "x".repeat(8000)))?;
+    let beside = latency().context("the client beside the crowd")?;
+    println!(
+        "a request takes {alone:.1?} alone and {beside:.1?} beside {} idle clients",
+        idle.len()
+    );
+    for stream in idle.iter_mut().step_by(50) {
+        stream.write_all(GET.as_bytes())?;
+        expect(stream, 200).context("a client that was idle")?;
+    }
+    Ok(())
+}
+
+fn names(lab: &Lab) -> anyhow::Result<()> {
+    let server = GUEST.to_string();
+    let found = format!("silent.mesh\nAddress: {GUEST}");
+    for (name, expected) in [
+        ("silent.mesh", found.as_str()),
+        ("nobody.mesh", "NXDOMAIN"),
+        ("example.test", "REFUSED"),
+    ] {
+        let said = lab.tool("busybox", &["nslookup", name, &server])?;
+        ensure!(
+            said.stdout.contains(expected),
+            "{}{}",
+            said.stdout,
+            said.stderr
+        );
+    }
+    Ok(())
+}
+
+/// More clients than there are flows: servers take turns, and each client hears only its own.
+fn datagrams(lab: &Lab, guest: &mut Guest) -> anyhow::Result<()> {
+    guest.ask("lb create game 7000/udp")?;
+    guest.ask(&format!("lb add game {HOST}:7001"))?;
+    guest.ask(&format!("lb add game {HOST}:7002"))?;
+    lab.within(|| {
+        let bind = |port| -> anyhow::Result<UdpSocket> {
+            let socket = UdpSocket::bind((HOST, port))?;
+            socket.set_read_timeout(Some(WITHIN))?;
+            Ok(socket)
+        };
+        let servers = [bind(7001)?, bind(7002)?];
+        for port in 20_000..20_300 {
+            let (client, turn) = (bind(port)?, usize::from(port % 2));
+            client.connect((GUEST, 7000))?;
+            for _ in 0..2 {
+                let mut bytes = [0; 2];
+                client.send(&port.to_be_bytes())?;
+                let (_, flow) = servers[turn].recv_from(&mut bytes)?;
+                servers[1 - turn].send_to(b"no", flow)?;
+                servers[turn].send_to(&bytes, flow)?;
+                client.recv(&mut bytes)?;
+                ensure!(bytes == port.to_be_bytes(), "client {port} got {bytes:?}");
+            }
+        }
+        Ok(())
+    })?;
+    guest.ask("lb delete game")?;
+    guest.ask("lb create game 7000/udp")?;
+    let sockets = guest.ask("limits | where name=UDP_SOCKETS_MAX")?;
+    ensure!(
+        sockets.column("limits", "used")?[0].as_u64() < Some(10),
+        "flows have kept their sockets"
+    );
+    Ok(())
+}
