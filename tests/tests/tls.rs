@@ -30,10 +30,18 @@ fn other_implementations_and_hostile_clients_get_the_right_answers() -> anyhow::
     let lab = Lab::new()?;
     make_files(&lab)?;
     let files = lab.scratch().path().display().to_string();
-    let mut server = Server::start(&lab, "python", "python3", [format!("{PROGRAMS}/server.py"), files])?;
+    let mut server = Server::start(
+        &lab,
+        "python",
+        "python3",
+        [format!("{PROGRAMS}/server.py"), files],
+    )?;
     let image = lab.scratch().path().join("disk.img");
     File::create(&image)?.set_len(64 << 20)?;
-    let shape = lab.shape().memory_mib(64).setting(&format!("token={TOKEN}"));
+    let shape = lab
+        .shape()
+        .memory_mib(64)
+        .setting(&format!("token={TOKEN}"));
     let mut guest = Guest::boot(&shape.virtio(Device::new("disk0", Role::Disk(image))))?;
     guest.expect_reachable(&lab, IpAddr::V4(GUEST))?;
     guest.lay_out()?;
@@ -41,10 +49,17 @@ fn other_implementations_and_hostile_clients_get_the_right_answers() -> anyhow::
     let root = guest.ask("tls authority")?.lines("")?.join("\n");
     fs::write(lab.scratch().path().join("ca.pem"), root)?;
     check_algorithms(&lab)?;
-    refused(&mut guest, &format!("net fetch https://{HOST}:9010/"), "unknown authority")?;
+    refused(
+        &mut guest,
+        &format!("net fetch https://{HOST}:9010/"),
+        "unknown authority",
+    )?;
     check_certificates(&lab, &mut guest)?;
     check_proxies(&lab, &mut guest)?;
-    shell(&lab, &format!("python3 {PROGRAMS}/client.py {GUEST} ca.pem {TOKEN}"))?;
+    shell(
+        &lab,
+        &format!("python3 {PROGRAMS}/client.py {GUEST} ca.pem {TOKEN}"),
+    )?;
     scan(&lab)?;
     let report = guest.ask("tls")?;
     println!("{:?}", report.fields("tls")?);
@@ -61,7 +76,13 @@ fn other_implementations_and_hostile_clients_get_the_right_answers() -> anyhow::
 /// Runs a line in the directory with the files.
 fn shell(lab: &Lab, line: &str) -> anyhow::Result<String> {
     let files = lab.scratch().path().display();
-    lab.run("sh", &["-ec", &format!("cd '{files}'; export no_proxy='*'; exec 2>&1; {line}")])
+    lab.run(
+        "sh",
+        &[
+            "-ec",
+            &format!("cd '{files}'; export no_proxy='*'; exec 2>&1; {line}"),
+        ],
+    )
 }
 
 fn refused(guest: &mut Guest, line: &str, reason: &str) -> anyhow::Result<()> {
@@ -74,7 +95,9 @@ fn refused(guest: &mut Guest, line: &str, reason: &str) -> anyhow::Result<()> {
 fn make_files(lab: &Lab) -> anyhow::Result<()> {
     let issue = |options: &str| shell(lab, &format!("openssl req -x509 -noenc {options}"));
     issue("-subj /CN=root -newkey rsa:2048 -keyout root.key -out roots.pem")?;
-    issue("-subj /CN=middle -newkey ec -pkeyopt group:P-384 -keyout middle.key -out middle.crt -CA roots.pem -CAkey root.key")?;
+    issue(
+        "-subj /CN=middle -newkey ec -pkeyopt group:P-384 -keyout middle.key -out middle.crt -CA roots.pem -CAkey root.key",
+    )?;
     for (name, generate, _) in KEYS {
         shell(lab, &format!("openssl {generate} -out {name}.key"))?;
         issue(&format!(
@@ -86,8 +109,12 @@ fn make_files(lab: &Lab) -> anyhow::Result<()> {
 }
 
 fn handshake(lab: &Lab, options: &str) -> anyhow::Result<String> {
-    let client = format!("openssl s_client -brief -ign_eof -verify_return_error -connect {GUEST}:443");
-    let said = shell(lab, &format!("printf 'HEAD / HTTP/1.0\\r\\n\\r\\n' | {client} {options}"))?;
+    let client =
+        format!("openssl s_client -brief -ign_eof -verify_return_error -connect {GUEST}:443");
+    let said = shell(
+        lab,
+        &format!("printf 'HEAD / HTTP/1.0\\r\\n\\r\\n' | {client} {options}"),
+    )?;
     ensure!(said.contains(" 200 OK"), "{options}: {said}");
     Ok(said)
 }
@@ -114,7 +141,9 @@ fn check_algorithms(lab: &Lab) -> anyhow::Result<()> {
 }
 
 fn check_certificates(lab: &Lab, guest: &mut Guest) -> anyhow::Result<()> {
-    let files = KEYS.iter().flat_map(|(name, ..)| [format!("{name}.crt"), format!("{name}.key")]);
+    let files = KEYS
+        .iter()
+        .flat_map(|(name, ..)| [format!("{name}.crt"), format!("{name}.key")]);
     for file in files.chain(["roots.pem".into()]) {
         guest.ask(&format!("net fetch http://{HOST}:9000/{file} tls/{file}"))?;
     }
@@ -124,15 +153,28 @@ fn check_certificates(lab: &Lab, guest: &mut Guest) -> anyhow::Result<()> {
     refused(guest, "tls reload", "tls/rsa.crt: the key does not match")?;
     for (name, _, port) in KEYS {
         for host in [format!("{name}.test"), format!("WWW.{name}.test")] {
-            handshake(lab, &format!("-CAfile roots.pem -servername {host} -verify_hostname {host}"))?;
+            handshake(
+                lab,
+                &format!("-CAfile roots.pem -servername {host} -verify_hostname {host}"),
+            )?;
         }
-        guest.ask(&format!("net fetch https://{HOST}:{port}/rsa.key tls/rsa.key"))?;
+        guest.ask(&format!(
+            "net fetch https://{HOST}:{port}/rsa.key tls/rsa.key"
+        ))?;
     }
     guest.ask(&format!("net fetch https://{HOST}:9010/large large"))?;
     let sum = shell(lab, "sha256sum large")?;
     ensure!(guest.attempt("sum large")?.1.contains(&sum[..64]));
-    refused(guest, &format!("net fetch https://{HOST}:9002/"), "does not support TLS 1.3")?;
-    refused(guest, &format!("net fetch https://{HOST}:9010/downgrade"), "from https to http")
+    refused(
+        guest,
+        &format!("net fetch https://{HOST}:9002/"),
+        "does not support TLS 1.3",
+    )?;
+    refused(
+        guest,
+        &format!("net fetch https://{HOST}:9010/downgrade"),
+        "from https to http",
+    )
 }
 
 fn check_proxies(lab: &Lab, guest: &mut Guest) -> anyhow::Result<()> {
@@ -140,7 +182,11 @@ fn check_proxies(lab: &Lab, guest: &mut Guest) -> anyhow::Result<()> {
         ("terminate", "7440 --listen tls", 9000),
         ("originate", "7441 --tls ed25519.test --check /", 9012),
         ("wrong", "7442 --tls other.test --check none", 9012),
-        ("echo", "7443 --listen tls --tls p256.test --check none", 9001),
+        (
+            "echo",
+            "7443 --listen tls --tls p256.test --check none",
+            9001,
+        ),
     ] {
         guest.ask(&format!("lb create {name} {options}"))?;
         guest.ask(&format!("lb add {name} {HOST}:{port}"))?;
@@ -164,7 +210,8 @@ fn scan(lab: &Lab) -> anyhow::Result<()> {
         return Ok(());
     };
     let mut command = lab.namespace().command(&testssl)?;
-    let options = "-p -s -f -U --quiet --color 0 --warnings off --nodns none --openssl /usr/bin/openssl";
+    let options =
+        "-p -s -f -U --quiet --color 0 --warnings off --nodns none --openssl /usr/bin/openssl";
     command.args(options.split(' ')).arg(GUEST.to_string());
     let said = process::ask(&mut command, Deadline::after(SCAN_WITHIN))?.stdout;
     println!("{said}");

@@ -16,7 +16,11 @@ const SECOND: Duration = Duration::from_secs(1);
 fn cluster() -> (World, Peer) {
     let lan = Segment::new(0);
     let machine = |node: u64| {
-        let key = if node < 3 { "scenario-key" } else { "another-key" };
+        let key = if node < 3 {
+            "scenario-key"
+        } else {
+            "another-key"
+        };
         Settings {
             seed: node,
             command_line: format!("shell=framed ip=off node={node} cluster-key={key} founders=2"),
@@ -35,7 +39,10 @@ fn cluster() -> (World, Peer) {
 
 fn single(settings: Settings) -> World {
     let command_line = "shell=framed".into();
-    let mut world = World::single(Settings { command_line, ..settings });
+    let mut world = World::single(Settings {
+        command_line,
+        ..settings
+    });
     world.run_for(SECOND);
     world
 }
@@ -53,7 +60,10 @@ fn expect(world: &mut World, line: &str, part: &str) {
 /// A connection to the first node.
 fn dial(world: &mut World, peer: &mut Peer, port: u16) -> SocketHandle {
     let buffer = || SocketBuffer::new(vec![0; 4096]);
-    let socket = peer.connect(Socket::new(buffer(), buffer()), SocketAddr::from(([10, 77, 0, 1], port)));
+    let socket = peer.connect(
+        Socket::new(buffer(), buffer()),
+        SocketAddr::from(([10, 77, 0, 1], port)),
+    );
     world.run_with(peer, SECOND, |_, _| false);
     socket
 }
@@ -73,11 +83,25 @@ fn nodes_trust_their_own_cluster_and_no_other() {
     let roots = [0, 1, 2].map(|node| world.answer_of(node, "tls authority"));
     assert!(roots[0] == roots[1] && roots[0] != roots[2]);
     expect(&mut world, "net fetch https://10.77.0.2/", "200");
-    expect(&mut world, "net fetch https://10.77.0.3/", "unknown authority");
-    expect(&mut world, "net fetch https://10.77.0.2:80/", "does not speak TLS");
-    expect(&mut world, "net fetch https://10.77.0.2:15443/", "rejected our certificate");
+    expect(
+        &mut world,
+        "net fetch https://10.77.0.3/",
+        "unknown authority",
+    );
+    expect(
+        &mut world,
+        "net fetch https://10.77.0.2:80/",
+        "does not speak TLS",
+    );
+    expect(
+        &mut world,
+        "net fetch https://10.77.0.2:15443/",
+        "rejected our certificate",
+    );
     world.answer_of(0, "mkdir tls");
-    world.put_file(0, "tls/roots.pem", roots[2].as_bytes()).unwrap();
+    world
+        .put_file(0, "tls/roots.pem", roots[2].as_bytes())
+        .unwrap();
     world.answer_of(0, "tls reload");
     expect(&mut world, "net fetch https://10.77.0.3/", "200");
     // A root for servers makes nobody a node.
@@ -87,7 +111,11 @@ fn nodes_trust_their_own_cluster_and_no_other() {
     }
     world.answer_of(0, "mesh route all --to web");
     world.run_for(Duration::from_secs(8));
-    expect(&mut world, "mesh show web | where server=10.77.0.2:80", " healthy");
+    expect(
+        &mut world,
+        "mesh show web | where server=10.77.0.2:80",
+        " healthy",
+    );
     expect(&mut world, "log", "connection refused");
     expect(&mut world, "log", "unknown authority");
     expect(&mut world, "net fetch https://10.77.0.1:8443/", "200 OK");
@@ -104,12 +132,25 @@ fn new_identities_break_no_connection_between_nodes() {
         sockets.push(dial(&mut world, &mut peer, 8080));
         world.answer_of(renewed, "tls reload");
         for socket in &sockets {
-            let answer = say(&mut world, &mut peer, *socket, b"HEAD / HTTP/1.1\r\nHost: a\r\n\r\n");
+            let answer = say(
+                &mut world,
+                &mut peer,
+                *socket,
+                b"HEAD / HTTP/1.1\r\nHost: a\r\n\r\n",
+            );
             assert!(answer.starts_with("HTTP/1.1 200 "), "{answer}");
         }
     }
     let counters = &tls(&mut world, 1).counters;
-    assert_eq!((counters.mutual, counters.resumed, counters.failed, counters.broken), (3, 0, 0, 0));
+    assert_eq!(
+        (
+            counters.mutual,
+            counters.resumed,
+            counters.failed,
+            counters.broken
+        ),
+        (3, 0, 0, 0)
+    );
 }
 
 #[test]
@@ -130,7 +171,10 @@ fn half_a_handshake_and_an_idle_connection_are_closed_in_time() {
 #[test]
 fn a_single_node_keeps_its_authority_once_it_has_a_disk() {
     let disks = vec![DiskSettings::ssd(64)];
-    let mut world = single(Settings { disks, ..Settings::default() });
+    let mut world = single(Settings {
+        disks,
+        ..Settings::default()
+    });
     let root = world.answer_of(0, "tls authority");
     expect(&mut world, "tls certificates", "lost at reboot");
     world.lay_out(0, "disk0");
@@ -140,7 +184,11 @@ fn a_single_node_keeps_its_authority_once_it_has_a_disk() {
     world.restart(0);
     assert_eq!(world.answer_of(0, "tls authority"), root);
     world.answer_of(0, "put tls/web.pem nonsense");
-    expect(&mut world, "tls reload", "tls/web.pem: no certificate in PEM format");
+    expect(
+        &mut world,
+        "tls reload",
+        "tls/web.pem: no certificate in PEM format",
+    );
     expect(&mut world, "net fetch https://127.0.0.1/", "200 OK");
 }
 
@@ -160,6 +208,13 @@ fn a_certificate_is_renewed_after_a_day() {
 
 #[test]
 fn without_a_clock_there_is_no_tls() {
-    let mut world = single(Settings { rtc: None, ..Settings::default() });
-    expect(&mut world, "net fetch https://127.0.0.1/", "TLS needs the date");
+    let mut world = single(Settings {
+        rtc: None,
+        ..Settings::default()
+    });
+    expect(
+        &mut world,
+        "net fetch https://127.0.0.1/",
+        "TLS needs the date",
+    );
 }

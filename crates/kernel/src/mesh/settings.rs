@@ -28,6 +28,8 @@ pub struct Settings {
     pub rules: Rules,
     /// Of a balancer: how long a connection may be silent. Of a service: how long an answer may take.
     pub timeout: Duration,
+    /// A balancer takes datagrams instead of connections.
+    pub is_udp: bool,
     /// Back ends learn the client's address by the PROXY protocol.
     pub tells_client: bool,
     /// Clients of a balancer speak TLS with it.
@@ -36,7 +38,7 @@ pub struct Settings {
     pub alpn: Alpn,
     /// What a service takes; everything if 0.
     pub requests_per_s: u64,
-    /// The header that `source` goes by, instead of the client's address.
+    /// The header or `cookie:NAME` that `source` goes by, instead of the client's address.
     pub hash_header: Box<str>,
 }
 
@@ -45,6 +47,7 @@ impl Default for Settings {
         Self {
             rules: Rules::default(),
             timeout: Duration::from_secs(3600),
+            is_udp: false,
             tells_client: false,
             terminates_tls: false,
             alpn: Alpn::None,
@@ -57,6 +60,9 @@ impl Default for Settings {
 impl Settings {
     /// Refuses options of a balancer that do not work together.
     pub fn check_tls(&self) -> Result<(), &'static str> {
+        if self.is_udp && (self.terminates_tls || self.rules.protection != Protection::None) {
+            return Err("TLS cannot be used with UDP");
+        }
         let originates = matches!(self.rules.protection, Protection::Tls(_));
         if originates && self.tells_client {
             return Err("--send-proxy cannot be used with --tls NAME");
@@ -70,6 +76,19 @@ impl Settings {
             return Err("--alpn needs --listen tls or --tls NAME");
         }
         Ok(())
+    }
+
+    /// A UDP server need not listen on TCP, and nothing but silence ends a flow.
+    pub fn of_udp() -> Self {
+        Self {
+            rules: Rules {
+                check: Check::None,
+                ..Rules::default()
+            },
+            timeout: Duration::from_secs(30),
+            is_udp: true,
+            ..Self::default()
+        }
     }
 
     pub fn of_service() -> Self {
@@ -95,7 +114,7 @@ pub fn invalid_address(word: &str) -> Failure {
 }
 
 const SPAN: &str = "a time such as 10s, at most 1h";
-const COUNT: &str = "a number from 1 to 100";
+pub const COUNT: &str = "a number from 1 to 100";
 
 pub const SHARED_OPTIONS: &[Choice<Settings>] = &[
     Choice {
@@ -238,7 +257,7 @@ pub const SERVICE_OPTIONS: &[Choice<Settings>] = &[
     },
     Choice {
         name: "--hash",
-        expected: "the name of a header",
+        expected: "the name of a header, or cookie:NAME",
         set: |settings, word| {
             settings.hash_header = word.into();
             settings.rules.algorithm = Algorithm::Source;
@@ -262,7 +281,7 @@ fn span(word: &str) -> Option<Duration> {
     parse_span(word).filter(|span| within.contains(span))
 }
 
-fn count(word: &str) -> Option<u8> {
+pub fn count(word: &str) -> Option<u8> {
     let number = word.parse().ok();
     number.filter(|number| (1..=WEIGHT_MAX).contains(number))
 }
