@@ -5,6 +5,7 @@ use super::algorithm::{Algorithm, choose};
 use super::backend::{Backend, Duty, Number, State};
 use super::health::Thresholds;
 use super::probe::{Check, Probe};
+use super::protocol::Protocol;
 use super::{BACKENDS_MAX, breaker};
 use crate::base::fixed::Text;
 use crate::base::prng::Prng;
@@ -19,6 +20,7 @@ use alloc::vec::Vec;
 pub struct Rules {
     pub algorithm: Algorithm,
     pub check: Check,
+    pub protocol: Protocol,
     pub interval: Duration,
     pub thresholds: Thresholds,
     /// How long one that was unhealthy gets less than its share.
@@ -32,6 +34,7 @@ impl Default for Rules {
         Self {
             algorithm: Algorithm::RoundRobin,
             check: Check::Connect,
+            protocol: Protocol::Http1,
             interval: Duration::from_secs(2),
             thresholds: Thresholds { rise: 2, fall: 3 },
             slow_start: Duration::ZERO,
@@ -223,7 +226,13 @@ impl Group {
         for backend in &mut self.backends {
             if backend.probe.is_none() && backend.check_at <= now && backend.duty != Duty::Offline {
                 backend.check_at = now + rules.interval;
-                backend.probe = Some(Probe::begin(now, backend.address, &rules.check, streams));
+                backend.probe = Some(Probe::begin(
+                    now,
+                    backend.address,
+                    rules.protocol,
+                    &rules.check,
+                    streams,
+                ));
             }
             let Some(probe) = &mut backend.probe else {
                 continue;

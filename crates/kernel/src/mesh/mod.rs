@@ -14,6 +14,7 @@ mod health;
 mod options;
 mod pipe;
 mod probe;
+mod protocol;
 mod proxy_protocol;
 mod rate;
 mod sessions;

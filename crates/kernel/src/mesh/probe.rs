@@ -1,5 +1,6 @@
 //! A check of a back end: does it connect, and answer as it should?
 
+use super::protocol::Protocol;
 use crate::base::fixed::Text;
 use crate::base::time::{Duration, Instant};
 use crate::net::packet::Endpoint;
@@ -34,7 +35,13 @@ pub struct Probe {
 }
 
 impl Probe {
-    pub fn begin(now: Instant, to: Endpoint, check: &Check, streams: &mut dyn Streams) -> Self {
+    pub fn begin(
+        now: Instant,
+        to: Endpoint,
+        protocol: Protocol,
+        check: &Check,
+        streams: &mut dyn Streams,
+    ) -> Self {
         let request = match check {
             Check::Http { path, .. } => alloc::format!(
                 "GET {path} HTTP/1.1\r\nHost: {to}\r\nUser-Agent: RayOS\r\nConnection: close\r\n\r\n"
@@ -42,7 +49,11 @@ impl Probe {
             _ => Default::default(),
         };
         Self {
-            stream: streams.connect(to),
+            stream: match check {
+                Check::Http { .. } => protocol.connect(to, streams),
+                // A stream on a connection that is already open would prove nothing.
+                _ => streams.connect(to),
+            },
             begun: now,
             request: request.into_bytes(),
             sent: 0,
@@ -157,7 +168,7 @@ mod tests {
         let address = IpAddr::V4(Ipv4Addr::LOCALHOST);
         let mut streams = MemoryStreams::default();
         let to = Endpoint { address, port: 80 };
-        let mut probe = Probe::begin(Instant::ZERO, to, &check, &mut streams);
+        let mut probe = Probe::begin(Instant::ZERO, to, Protocol::Http1, &check, &mut streams);
         let server = streams.accept(80).expect("it has connected");
         assert_eq!(probe.step(Instant::ZERO, &check, &mut streams), None);
         assert!(
@@ -202,7 +213,7 @@ mod tests {
         let address = IpAddr::V4(Ipv4Addr::LOCALHOST);
         let mut streams = MemoryStreams::default();
         let to = Endpoint { address, port: 80 };
-        let mut probe = Probe::begin(Instant::ZERO, to, &check, &mut streams);
+        let mut probe = Probe::begin(Instant::ZERO, to, Protocol::Http1, &check, &mut streams);
         let late = probe.deadline();
         assert_eq!(probe.step(Instant::ZERO, &check, &mut streams), None);
         let result = probe.step(late, &check, &mut streams);

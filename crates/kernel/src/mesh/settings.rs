@@ -8,6 +8,7 @@ use crate::mesh::backend::WEIGHT_MAX;
 use crate::mesh::group::Rules;
 use crate::mesh::options::Choice;
 use crate::mesh::probe::Check;
+use crate::mesh::protocol::Protocol;
 use crate::subsystem::{Failure, shown};
 use alloc::boxed::Box;
 
@@ -175,6 +176,18 @@ pub const SERVICE_OPTIONS: &[Choice<Settings>] = &[
         set: |settings, word| {
             let rate = word.parse().ok();
             settings.requests_per_s = rate.filter(|rate| (1..=1_000_000).contains(rate))?;
+            Some(())
+        },
+    },
+    Choice {
+        name: "--protocol",
+        expected: "http1 or http2",
+        set: |settings, word| {
+            settings.rules.protocol = match word {
+                "http1" => Protocol::Http1,
+                "http2" => Protocol::Http2,
+                _ => return None,
+            };
             Some(())
         },
     },

@@ -35,6 +35,7 @@ pub mod fairness;
 pub mod firewall;
 mod frame_port;
 pub mod http;
+pub mod http2;
 mod icmp;
 pub mod inlet;
 pub mod interface;

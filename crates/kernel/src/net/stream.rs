@@ -51,6 +51,14 @@ pub trait Streams {
 
     fn connect(&mut self, remote: Endpoint) -> Result<StreamId, ConnectError>;
 
+    /// A stream for one request to a server that speaks HTTP/2. Only the layer `http2` has these.
+    fn connect_http2(&mut self, _remote: Endpoint) -> Result<StreamId, ConnectError> {
+        Err(ConnectError::Unreachable)
+    }
+
+    /// Short writes do not wait for the confirmation of earlier ones, as with `TCP_NODELAY`.
+    fn set_no_delay(&mut self, id: StreamId);
+
     fn state(&self, id: StreamId) -> StreamState;
 
     /// A sentence on why the connection is over, where that is an error.

@@ -104,7 +104,12 @@ impl Session {
             self.stage = Stage::Closing;
             return None;
         }
-        let deadline = self.moved + SILENCE_MAX;
+        // A long timeout also lets a gRPC stream stay silent for that long.
+        let timeout = around
+            .registry
+            .get(asked.service)
+            .map(|it| it.settings.timeout);
+        let deadline = self.moved + timeout.map_or(SILENCE_MAX, |it| it.max(SILENCE_MAX));
         if is_over
             && let Some(service) = around.registry.get(asked.service)
             && let Some(backend) = service.group.get(link.backend)

@@ -26,11 +26,12 @@ pub const ROWS: Rows = &[command(
     Group::Network,
     "mesh",
     "route HTTP requests to services, the same way on every node",
-    "Every node accepts requests on port 8000. Options of set: --algorithm roundrobin|leastconn|source|random, --hash HEADER, --check tcp|none|/PATH, --expect TEXT, --interval TIME, --rise COUNT, --fall COUNT, --slow-start TIME, --stick TIME, --timeout TIME, --rate REQUESTS a second. Options of route: --host HOST, --path PATH, --header NAME=VALUE, --to SERVICE=SHARE, the last two repeatedly. Option of register: --weight 1..100.",
+    "Every node accepts requests on port 8000. Options of set: --algorithm roundrobin|leastconn|source|random, --hash HEADER, --check tcp|none|/PATH, --expect TEXT, --interval TIME, --rise COUNT, --fall COUNT, --slow-start TIME, --stick TIME, --timeout TIME, --rate REQUESTS a second, --protocol http1|http2. Options of route: --host HOST, --path PATH, --header NAME=VALUE, --to SERVICE=SHARE, the last two repeatedly. Option of register: --weight 1..100.",
     actions! {
         "status" [] "list services", LOOK, look(status);
         "show" [SERVICE] "show the instances of a service", LOOK, look(show);
         "routes" [] "list routes, the most exact one first", LOOK, look(routes);
+        "http2" [] "show HTTP/2 connections, requests and refused attacks", LOOK, look(http2);
         "explain" [required("URL", Word::Text), any_number_of("HEADER", Word::Text)]
             "show which way a request would take, and why", LOOK, look(explain_url);
         "register" [
@@ -97,6 +98,15 @@ fn routes(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Fail
             cells! { &*route.name, &*route.host, &*route.path, headers.as_str(), to.as_str() },
         );
     }
+    Ok(())
+}
+
+fn http2(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
+    let http2 = &around.get::<Gateway>().http2;
+    report
+        .fields("http2")
+        .count("connections", http2.connections() as u64)
+        .counters(http2.counters());
     Ok(())
 }
 

@@ -82,7 +82,7 @@ impl Fields {
     /// `None` without any sign of a body.
     fn body(&self) -> Option<Body> {
         match self.is_chunked {
-            true => Some(Body::Chunks(Chunked::new())),
+            true => Some(Body::Chunks(Chunked::with_long_trailers())),
             false => self.length.map(Body::Length),
         }
     }

@@ -27,6 +27,7 @@ use self::registry::Registry;
 use self::session::{Around, Session};
 use super::sessions::Sessions;
 use crate::base::time::Instant;
+use crate::net::http2::Http2;
 use crate::net::stream::{ServicePorts, Streams};
 use crate::net::tcp::Audience;
 
@@ -52,6 +53,7 @@ pub struct Gateway {
     pub registry: Registry,
     sessions: Sessions<Session>,
     idle: Idle,
+    http2: Http2,
     ports: ServicePorts,
     is_open: bool,
     /// The store's last change that it knows of.
@@ -59,11 +61,12 @@ pub struct Gateway {
 }
 
 impl Gateway {
-    pub fn new() -> Self {
+    pub fn new(heap_bytes: usize) -> Self {
         Self {
             registry: Registry::new(1),
             sessions: Sessions::default(),
             idle: Idle::default(),
+            http2: Http2::new(heap_bytes),
             ports: ServicePorts::heard_by(AUDIENCE),
             is_open: false,
             version: 0,
@@ -71,6 +74,7 @@ impl Gateway {
     }
 
     fn step(&mut self, now: Instant, streams: &mut dyn Streams) {
+        let streams = &mut self.http2.over(now, streams);
         for service in &mut self.registry.services {
             service.group.check(now, streams);
         }
@@ -96,13 +100,11 @@ impl Gateway {
     fn next_deadline(&self) -> Option<Instant> {
         let services = self.registry.services.iter();
         let checks = services.filter_map(|it| it.group.next_deadline());
-        let others = [self.sessions.next_deadline(), self.idle.next_deadline()];
+        let others = [
+            self.sessions.next_deadline(),
+            self.idle.next_deadline(),
+            self.http2.next_deadline(),
+        ];
         checks.chain(others.into_iter().flatten()).min()
-    }
-}
-
-impl Default for Gateway {
-    fn default() -> Self {
-        Self::new()
     }
 }

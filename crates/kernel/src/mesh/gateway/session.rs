@@ -14,6 +14,7 @@ use crate::mesh::backend::Number;
 use crate::mesh::pipe::Pipe;
 use crate::mesh::sessions::{self, Next};
 use crate::net::http::Status;
+use crate::net::http2::UNPROCESSED;
 use crate::net::stream::{ConnectError, StreamId, StreamState, Streams};
 use alloc::vec::Vec;
 use core::net::{IpAddr, Ipv4Addr};
@@ -198,7 +199,8 @@ impl Session {
         };
         let address = service.group.get(backend)?.address;
         let idle = around.idle.take((service.number, backend), streams);
-        let server = idle.map_or_else(|| streams.connect(address), Ok);
+        let protocol = service.group.rules.protocol;
+        let server = idle.map_or_else(|| protocol.connect(address, streams), Ok);
         match server {
             Ok(server) => {
                 let link = Link {
@@ -260,6 +262,7 @@ impl Session {
         let asked = self.asked.as_mut()?;
         let rest = asked.head.get(asked.sent..).unwrap_or_default();
         asked.sent += streams.write(server, rest);
+        let mut has_more = false;
         if asked.sent == asked.head.len() {
             let passed = asked.body.pass(self.client, server, streams);
             asked.has_begun |= passed != Ok(0);
@@ -271,6 +274,7 @@ impl Session {
             if passed != Ok(0) {
                 // The instance has its time for the answer once it has the request.
                 asked.since = now;
+                has_more = !asked.body.is_done();
             }
         }
         let awaits_body = !asked.body.is_done() && streams.readable(self.client).is_empty();
@@ -316,8 +320,11 @@ impl Session {
                 return None;
             }
             Err(why) => why,
-            Ok(None) if is_over => "the connection ended without an answer",
+            Ok(None) if is_over => streams
+                .failure(server)
+                .unwrap_or("the connection ended without an answer"),
             Ok(None) if is_dead && may_repeat => "it has become unhealthy",
+            Ok(None) if has_more => return Some(Next::Again),
             Ok(None) if now < deadline => return Some(Next::Wait(deadline)),
             Ok(None) if awaits_body => {
                 self.let_go(link, around, streams);
@@ -339,8 +346,9 @@ impl Session {
                 return None;
             }
         };
+        let was_closing = streams.failure(server) == Some(UNPROCESSED) && now < deadline;
         drop_server(link, streams);
-        if link.is_reused && self.heard.is_empty() && may_repeat {
+        if (link.is_reused || was_closing) && self.heard.is_empty() && may_repeat {
             // It had been closed before the request came, which is nobody's failure.
             self.service(around.registry)?
                 .group

@@ -19,7 +19,7 @@ struct Lab {
 impl Lab {
     /// A service with instances at the ports 1 and 2, which take turns.
     fn new(options: &str) -> Self {
-        let mut gateway = Gateway::new();
+        let mut gateway = Gateway::new(16 << 20);
         let options = std::format!("--check none {options}");
         let fields = [
             ("service web", options.trim()),
@@ -38,6 +38,7 @@ impl Lab {
 
     fn step(&mut self) {
         self.gateway.sessions.wake_all();
+        self.gateway.http2.wake_all();
         self.gateway.step(self.now, &mut self.streams);
     }
 

@@ -15,8 +15,8 @@ use alloc::vec::Vec;
 
 pub const ENTRY: Entry = Entry {
     commands: &[super::commands::ROWS],
-    limits: &[super::OWN],
-    ..Entry::of(|_| Box::<Gateway>::default())
+    limits: &[super::OWN, crate::net::http2::OWN],
+    ..Entry::of(|around| Box::new(Gateway::new(around.memory().heap_bytes as usize)))
 };
 
 /// Connections that say nothing are kept for so long.
@@ -81,7 +81,8 @@ impl Subsystem for Gateway {
     fn step(&mut self, around: &mut Around) {
         self.learn(around);
         self.maybe_open(around);
-        if !self.is_open && self.sessions.len() == 0 && self.idle.len() == 0 {
+        let has_http2 = self.http2.next_deadline().is_some();
+        if !self.is_open && self.sessions.len() == 0 && self.idle.len() == 0 && !has_http2 {
             return;
         }
         let now = around.now();
@@ -109,9 +110,11 @@ impl Subsystem for Gateway {
         ] {
             visit(&Usage::of(name, most).used(used as u64));
         }
+        visit(&self.http2.usage());
     }
 
     fn visit_measurements(&self, _: &Around, visit: &mut Visit<'_>) {
+        self.http2.counters().visit(&[], visit);
         for service in &self.registry.services {
             let name = service.name.as_str();
             service.counters.visit(&[("service", name)], visit);

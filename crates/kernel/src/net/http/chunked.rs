@@ -1,5 +1,7 @@
 //! Decodes a chunked body as it arrives (RFC 9112, 7.1).
 
+use crate::limits::HTTP_HEADER_BYTES_MAX;
+
 /// Extensions of one chunk and all trailers may have so many bytes; they mean nothing here.
 const IGNORED_BYTES_MAX: usize = 1024;
 /// More digits are no size of anything that fits a machine.
@@ -31,6 +33,7 @@ pub struct Chunked {
     /// Of the chunk: its size, and then what is missing of it.
     left: u64,
     ignored: usize,
+    ignored_max: usize,
     has_return: bool,
 }
 
@@ -46,8 +49,25 @@ impl Chunked {
             place: Place::Size { digits: 0 },
             left: 0,
             ignored: 0,
+            ignored_max: IGNORED_BYTES_MAX,
             has_return: false,
         }
+    }
+
+    /// For a body that is passed on: gRPC reports its errors in trailers.
+    pub const fn with_long_trailers() -> Self {
+        Self {
+            ignored_max: HTTP_HEADER_BYTES_MAX,
+            ..Self::new()
+        }
+    }
+
+    pub fn is_in_data(&self) -> bool {
+        self.place == Place::Data
+    }
+
+    pub fn is_in_trailers(&self) -> bool {
+        matches!(self.place, Place::TrailerStart | Place::Trailer)
     }
 
     pub fn is_done(&self) -> bool {
@@ -114,7 +134,7 @@ impl Chunked {
 
     fn ignore(&mut self, place: Place) -> Result<Place, BadChunk> {
         self.ignored += 1;
-        match self.ignored <= IGNORED_BYTES_MAX {
+        match self.ignored <= self.ignored_max {
             true => Ok(place),
             false => Err(BadChunk),
         }

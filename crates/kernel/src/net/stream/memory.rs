@@ -136,6 +136,8 @@ impl Streams for MemoryStreams {
         }
     }
 
+    fn set_no_delay(&mut self, _: StreamId) {}
+
     fn state(&self, id: StreamId) -> StreamState {
         match self.ends.get(id) {
             Some(end) if !end.is_gone => match end.has_ended {

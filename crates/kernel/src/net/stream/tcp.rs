@@ -6,7 +6,7 @@ use crate::base::tenant::Tenant;
 use crate::base::time::{Duration, Instant};
 use crate::limits::TCP_LISTENERS_MAX;
 use crate::net::packet::Endpoint;
-use crate::net::tcp::{Audience, ListenerId, StateName, Tcp, TcpError};
+use crate::net::tcp::{Audience, ListenerId, Options, StateName, Tcp, TcpError};
 use core::net::IpAddr;
 
 /// The ports of the kernel's own services.
@@ -95,6 +95,14 @@ impl Streams for TcpStreams<'_> {
             })?;
         tcp.set_audience(id, self.ports.audience);
         Ok(id)
+    }
+
+    fn set_no_delay(&mut self, id: StreamId) {
+        let options = Options {
+            delays_short_segments: false,
+            ..Options::default()
+        };
+        self.tcp.set_options(id, options);
     }
 
     fn state(&self, id: StreamId) -> StreamState {

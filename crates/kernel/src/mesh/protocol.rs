@@ -1,0 +1,24 @@
+//! The version of HTTP that the instances of a service speak.
+
+use crate::net::packet::Endpoint;
+use crate::net::stream::{ConnectError, StreamId, Streams};
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Protocol {
+    Http1,
+    Http2,
+}
+
+impl Protocol {
+    /// Either way, the caller writes and reads HTTP/1.1.
+    pub fn connect(
+        self,
+        to: Endpoint,
+        streams: &mut dyn Streams,
+    ) -> Result<StreamId, ConnectError> {
+        match self {
+            Self::Http1 => streams.connect(to),
+            Self::Http2 => streams.connect_http2(to),
+        }
+    }
+}

@@ -1,0 +1,177 @@
+//! Frames on the wire (RFC 9113, 4 and 6), and the errors that end a stream or a connection.
+
+use super::Counters;
+use alloc::vec::Vec;
+
+pub const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+pub const HEADER_BYTES: usize = 9;
+/// Every peer takes this much; more is neither sent nor allowed.
+pub const PAYLOAD_BYTES_MAX: usize = 16_384;
+pub const WINDOW_DEFAULT: i64 = 65_535;
+pub const WINDOW_MAX: i64 = 0x7fff_ffff;
+
+pub const DATA: u8 = 0;
+pub const HEADERS: u8 = 1;
+pub const PRIORITY: u8 = 2;
+pub const RST_STREAM: u8 = 3;
+pub const SETTINGS: u8 = 4;
+pub const PUSH_PROMISE: u8 = 5;
+pub const PING: u8 = 6;
+pub const GOAWAY: u8 = 7;
+pub const WINDOW_UPDATE: u8 = 8;
+pub const CONTINUATION: u8 = 9;
+
+pub const END_STREAM: u8 = 0x01;
+pub const ACK: u8 = 0x01;
+pub const END_HEADERS: u8 = 0x04;
+pub const PADDED: u8 = 0x08;
+pub const HAS_PRIORITY: u8 = 0x20;
+
+pub const HEADER_TABLE_SIZE: u16 = 1;
+pub const ENABLE_PUSH: u16 = 2;
+pub const MAX_CONCURRENT_STREAMS: u16 = 3;
+pub const INITIAL_WINDOW_SIZE: u16 = 4;
+pub const MAX_FRAME_SIZE: u16 = 5;
+pub const MAX_HEADER_LIST_SIZE: u16 = 6;
+
+/// Why we end a stream or a connection.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Reason {
+    Done,
+    Cancelled,
+    /// The layer above broke off its response.
+    Broken,
+    TooManyStreams,
+    /// Before any of the request was processed.
+    NoMemoryToStart,
+    NoMemory,
+    Malformed,
+    Protocol,
+    FlowControl,
+    StreamClosed,
+    FrameSize,
+    Compression,
+    ResetFlood,
+    ControlFlood,
+    ContinuationFlood,
+    HeaderBomb,
+}
+
+impl Reason {
+    /// The error code of RFC 9113, 7, and a sentence for people.
+    pub const fn explain(self) -> (u32, &'static str) {
+        match self {
+            Self::Done => (0, "connection closed"),
+            Self::Malformed => (1, "malformed HTTP/2 message"),
+            Self::Protocol => (1, "HTTP/2 protocol error"),
+            Self::Broken => (2, "incomplete response"),
+            Self::FlowControl => (3, "HTTP/2 flow control error"),
+            Self::StreamClosed => (5, "frame on a closed HTTP/2 stream"),
+            Self::FrameSize => (6, "invalid HTTP/2 frame size"),
+            Self::TooManyStreams => (7, "too many streams"),
+            Self::NoMemoryToStart => (7, "out of memory for HTTP/2"),
+            Self::Cancelled => (8, "request cancelled"),
+            Self::Compression => (9, "invalid HPACK block"),
+            Self::NoMemory => (11, "out of memory for HTTP/2"),
+            Self::ResetFlood => (11, "too many stream resets"),
+            Self::ControlFlood => (11, "too many control frames"),
+            Self::ContinuationFlood => (11, "too many CONTINUATION frames"),
+            Self::HeaderBomb => (11, "headers too large"),
+        }
+    }
+
+    pub const fn count(self, counters: &mut Counters) {
+        *match self {
+            Self::Done | Self::Cancelled | Self::Broken => return,
+            Self::TooManyStreams => &mut counters.streams_refused,
+            Self::NoMemoryToStart | Self::NoMemory => &mut counters.out_of_memory,
+            Self::Malformed => &mut counters.malformed_messages,
+            Self::Protocol
+            | Self::FlowControl
+            | Self::StreamClosed
+            | Self::FrameSize
+            | Self::Compression => &mut counters.protocol_errors,
+            Self::ResetFlood => &mut counters.reset_floods,
+            Self::ControlFlood => &mut counters.control_floods,
+            Self::ContinuationFlood => &mut counters.continuation_floods,
+            Self::HeaderBomb => &mut counters.header_bombs,
+        } += 1;
+    }
+}
+
+pub const fn require(holds: bool, otherwise: Reason) -> Result<(), Reason> {
+    if holds { Ok(()) } else { Err(otherwise) }
+}
+
+pub struct Frame<'a> {
+    pub kind: u8,
+    pub flags: u8,
+    pub stream: u32,
+    pub payload: &'a [u8],
+}
+
+impl<'a> Frame<'a> {
+    /// `None` until all of it has arrived. Checks that its length and its stream suit its kind.
+    pub fn parse(bytes: &'a [u8]) -> Result<Option<Self>, Reason> {
+        let Some((header, rest)) = bytes.split_first_chunk::<HEADER_BYTES>() else {
+            return Ok(None);
+        };
+        let length = u32::from_be_bytes([0, header[0], header[1], header[2]]) as usize;
+        let (kind, flags, stream) = (header[3], header[4], read_u31(&header[5..]));
+        let (has_right_length, has_right_stream) = match kind {
+            DATA | HEADERS | CONTINUATION => (true, stream != 0),
+            PRIORITY => (length == 5, stream != 0),
+            RST_STREAM => (length == 4, stream != 0),
+            SETTINGS if flags & ACK != 0 => (length == 0, stream == 0),
+            SETTINGS => (length.is_multiple_of(6), stream == 0),
+            PING => (length == 8, stream == 0),
+            GOAWAY => (length >= 8, stream == 0),
+            WINDOW_UPDATE => (length == 4, true),
+            _ => (true, true),
+        };
+        require(
+            has_right_length && length <= PAYLOAD_BYTES_MAX,
+            Reason::FrameSize,
+        )?;
+        require(has_right_stream, Reason::Protocol)?;
+        Ok(rest.get(..length).map(|payload| Self {
+            kind,
+            flags,
+            stream,
+            payload,
+        }))
+    }
+
+    pub const fn has(&self, flag: u8) -> bool {
+        self.flags & flag != 0
+    }
+
+    /// The payload of DATA or HEADERS without padding and priority.
+    pub fn content(&self) -> Result<&'a [u8], Reason> {
+        let mut content = self.payload;
+        if self.has(PADDED) {
+            let (padding, rest) = content.split_first().ok_or(Reason::FrameSize)?;
+            let length = rest.len().checked_sub(usize::from(*padding));
+            content = &rest[..length.ok_or(Reason::Protocol)?];
+        }
+        if self.kind == HEADERS && self.has(HAS_PRIORITY) {
+            require(read_u31(content) != self.stream, Reason::Protocol)?;
+            content = content.get(5..).ok_or(Reason::Protocol)?;
+        }
+        Ok(content)
+    }
+}
+
+/// A stream number or a window increment, without the reserved bit.
+pub fn read_u31(bytes: &[u8]) -> u32 {
+    let word = bytes.first_chunk().copied().unwrap_or_default();
+    u32::from_be_bytes(word) & 0x7fff_ffff
+}
+
+pub fn emit(out: &mut Vec<u8>, kind: u8, flags: u8, stream: u32, payload: &[u8]) {
+    let [_, high, middle, low] = (payload.len() as u32).to_be_bytes();
+    out.reserve(HEADER_BYTES + payload.len());
+    out.extend_from_slice(&[high, middle, low, kind, flags]);
+    out.extend_from_slice(&stream.to_be_bytes());
+    out.extend_from_slice(payload);
+}

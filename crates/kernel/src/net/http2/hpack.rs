@@ -1,0 +1,239 @@
+//! Header compression (RFC 7541).
+//!
+//! The encoder uses only the static table. So it has no state, and the size of one client's headers says nothing about
+//! those of another on the same connection (7.1).
+
+use super::frame::{Reason, require};
+use super::{HTTP2_HEADER_BYTES_MAX, huffman};
+use alloc::boxed::Box;
+use alloc::collections::VecDeque;
+use alloc::vec::Vec;
+
+const TABLE_BYTES_MAX: usize = 4096;
+/// What a field counts beside its name and its value (4.1).
+const FIELD_OVERHEAD: usize = 32;
+/// Sets the size of the dynamic table to 0 (6.3).
+pub const NO_TABLE: u8 = 0x20;
+
+/// Appendix A.
+static STATIC_TABLE: [(&str, &str); 61] = [
+    (":authority", ""),
+    (":method", "GET"),
+    (":method", "POST"),
+    (":path", "/"),
+    (":path", "/index.html"),
+    (":scheme", "http"),
+    (":scheme", "https"),
+    (":status", "200"),
+    (":status", "204"),
+    (":status", "206"),
+    (":status", "304"),
+    (":status", "400"),
+    (":status", "404"),
+    (":status", "500"),
+    ("accept-charset", ""),
+    ("accept-encoding", "gzip, deflate"),
+    ("accept-language", ""),
+    ("accept-ranges", ""),
+    ("accept", ""),
+    ("access-control-allow-origin", ""),
+    ("age", ""),
+    ("allow", ""),
+    ("authorization", ""),
+    ("cache-control", ""),
+    ("content-disposition", ""),
+    ("content-encoding", ""),
+    ("content-language", ""),
+    ("content-length", ""),
+    ("content-location", ""),
+    ("content-range", ""),
+    ("content-type", ""),
+    ("cookie", ""),
+    ("date", ""),
+    ("etag", ""),
+    ("expect", ""),
+    ("expires", ""),
+    ("from", ""),
+    ("host", ""),
+    ("if-match", ""),
+    ("if-modified-since", ""),
+    ("if-none-match", ""),
+    ("if-range", ""),
+    ("if-unmodified-since", ""),
+    ("last-modified", ""),
+    ("link", ""),
+    ("location", ""),
+    ("max-forwards", ""),
+    ("proxy-authenticate", ""),
+    ("proxy-authorization", ""),
+    ("range", ""),
+    ("referer", ""),
+    ("refresh", ""),
+    ("retry-after", ""),
+    ("server", ""),
+    ("set-cookie", ""),
+    ("strict-transport-security", ""),
+    ("transfer-encoding", ""),
+    ("user-agent", ""),
+    ("vary", ""),
+    ("via", ""),
+    ("www-authenticate", ""),
+];
+
+/// The fields of a header block.
+pub struct Fields {
+    bytes: Vec<u8>,
+    /// Where each name starts, where its value starts, and where that ends.
+    bounds: Vec<[usize; 3]>,
+}
+
+impl Fields {
+    pub fn iter(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
+        let bounds = self.bounds.iter();
+        bounds.map(|&[name, value, end]| (&self.bytes[name..value], &self.bytes[value..end]))
+    }
+
+    pub const fn size(&self) -> usize {
+        self.bytes.len() + self.bounds.len() * FIELD_OVERHEAD
+    }
+}
+
+pub struct Decoder {
+    /// The newest first: name and value in one piece, and the length of the name.
+    table: VecDeque<(Box<[u8]>, usize)>,
+    size: usize,
+    size_max: usize,
+}
+
+impl Decoder {
+    pub const fn new() -> Self {
+        Self {
+            table: VecDeque::new(),
+            size: 0,
+            size_max: TABLE_BYTES_MAX,
+        }
+    }
+
+    pub const fn size(&self) -> usize {
+        self.size
+    }
+
+    pub fn decode(&mut self, mut block: &[u8]) -> Result<Fields, Reason> {
+        let mut fields = Fields {
+            bytes: Vec::with_capacity(256),
+            bounds: Vec::with_capacity(16),
+        };
+        while !block.is_empty() {
+            self.decode_one(&mut block, &mut fields)
+                .ok_or(Reason::Compression)?;
+            require(fields.size() <= HTTP2_HEADER_BYTES_MAX, Reason::HeaderBomb)?;
+        }
+        Ok(fields)
+    }
+
+    fn decode_one(&mut self, block: &mut &[u8], fields: &mut Fields) -> Option<()> {
+        let (is_indexed, is_kept, prefix) = match block.first()? {
+            0x80.. => (true, false, 0x7f),
+            0x40.. => (false, true, 0x3f),
+            0x20.. => {
+                self.size_max = read_integer(block, 0x1f)?;
+                self.evict();
+                return (fields.bounds.is_empty() && self.size_max <= TABLE_BYTES_MAX)
+                    .then_some(());
+            }
+            _ => (false, false, 0x0f),
+        };
+        let (index, bytes) = (read_integer(block, prefix)?, &mut fields.bytes);
+        let name = bytes.len();
+        match index {
+            0 if !is_indexed => read_string(block, bytes)?,
+            _ => bytes.extend_from_slice(self.entry(index)?.0),
+        }
+        let value = bytes.len();
+        match is_indexed {
+            true => bytes.extend_from_slice(self.entry(index)?.1),
+            false => read_string(block, bytes)?,
+        }
+        fields.bounds.push([name, value, bytes.len()]);
+        if is_kept {
+            self.size += bytes.len() - name + FIELD_OVERHEAD;
+            self.table.push_front((bytes[name..].into(), value - name));
+            self.evict();
+        }
+        Some(())
+    }
+
+    fn entry(&self, index: usize) -> Option<(&[u8], &[u8])> {
+        let index = index.checked_sub(1)?;
+        if let Some((name, value)) = STATIC_TABLE.get(index) {
+            return Some((name.as_bytes(), value.as_bytes()));
+        }
+        let (bytes, name_length) = self.table.get(index - STATIC_TABLE.len())?;
+        Some(bytes.split_at(*name_length))
+    }
+
+    fn evict(&mut self) {
+        while self.size > self.size_max
+            && let Some((bytes, _)) = self.table.pop_back()
+        {
+            self.size -= bytes.len() + FIELD_OVERHEAD;
+        }
+    }
+}
+
+/// `prefix` is the mask of its bits in the first byte (5.1).
+fn read_integer(block: &mut &[u8], prefix: u8) -> Option<usize> {
+    let mut value = usize::from(block.split_off_first()? & prefix);
+    if value < usize::from(prefix) {
+        return Some(value);
+    }
+    for shift in [0, 7, 14, 21] {
+        let byte = block.split_off_first()?;
+        value += usize::from(byte & 0x7f) << shift;
+        if byte & 0x80 == 0 {
+            return Some(value);
+        }
+    }
+    None
+}
+
+fn read_string(block: &mut &[u8], out: &mut Vec<u8>) -> Option<()> {
+    let is_huffman = block.first()? & 0x80 != 0;
+    let length = read_integer(block, 0x7f)?;
+    let bytes = block.split_off(..length)?;
+    match is_huffman {
+        true => huffman::decode(bytes, out)?,
+        false => out.extend_from_slice(bytes),
+    }
+    Some(())
+}
+
+/// Appends a field, its name in lower case.
+pub fn encode(name: &str, value: &[u8], out: &mut Vec<u8>) {
+    let mut known = STATIC_TABLE.iter();
+    match known.position(|(it, _)| it.eq_ignore_ascii_case(name)) {
+        Some(index) if STATIC_TABLE[index].1.as_bytes() == value => {
+            return out.push(0x80 | (index as u8 + 1));
+        }
+        Some(index) => write_integer(index + 1, 0x0f, out),
+        None => {
+            out.push(0);
+            write_integer(name.len(), 0x7f, out);
+            out.extend(name.bytes().map(|byte| byte.to_ascii_lowercase()));
+        }
+    }
+    write_integer(value.len(), 0x7f, out);
+    out.extend_from_slice(value);
+}
+
+fn write_integer(value: usize, prefix: u8, out: &mut Vec<u8>) {
+    let Some(mut rest) = value.checked_sub(usize::from(prefix)) else {
+        return out.push(value as u8);
+    };
+    out.push(prefix);
+    while rest >= 0x80 {
+        out.push(rest as u8 | 0x80);
+        rest >>= 7;
+    }
+    out.push(rest as u8);
+}

@@ -1,0 +1,79 @@
+//! Decodes the Huffman code of HPACK (RFC 7541, 5.2).
+//!
+//! The code is canonical: codes count up in the order of their lengths and symbols, so the lengths define it.
+
+use alloc::vec::Vec;
+
+const SHORTEST: usize = 5;
+const LONGEST: usize = 30;
+
+/// Bits in the code of each byte (RFC 7541, appendix B).
+const LENGTHS: [u8; 256] = [
+    13, 23, 28, 28, 28, 28, 28, 28, 28, 24, 30, 28, 28, 30, 28, 28, 28, 28, 28, 28, 28, 28, 30, 28,
+    28, 28, 28, 28, 28, 28, 28, 28, 6, 10, 10, 12, 13, 6, 8, 11, 10, 10, 8, 11, 8, 6, 6, 6, 5, 5,
+    5, 6, 6, 6, 6, 6, 6, 6, 7, 8, 15, 6, 12, 10, 13, 6, 7, 7, 7, 7, 7, 7, 7, 7, 7, 7, 7, 7, 7, 7,
+    7, 7, 7, 7, 7, 7, 7, 7, 8, 7, 8, 13, 19, 13, 14, 6, 15, 5, 6, 5, 6, 5, 6, 6, 6, 5, 7, 7, 6, 6,
+    6, 5, 6, 7, 6, 5, 5, 6, 7, 7, 7, 7, 7, 15, 11, 14, 13, 28, 20, 22, 20, 20, 22, 22, 22, 23, 22,
+    23, 23, 23, 23, 23, 24, 23, 24, 24, 22, 23, 24, 23, 23, 23, 23, 21, 22, 23, 22, 23, 23, 24, 22,
+    21, 20, 22, 22, 23, 23, 21, 23, 22, 22, 24, 21, 22, 23, 23, 21, 21, 22, 21, 23, 22, 23, 23, 20,
+    22, 22, 22, 23, 22, 22, 23, 26, 26, 20, 19, 22, 23, 22, 25, 26, 26, 26, 27, 27, 26, 24, 25, 19,
+    21, 26, 27, 27, 26, 27, 24, 21, 21, 26, 26, 28, 27, 27, 27, 20, 24, 20, 21, 22, 21, 21, 23, 22,
+    22, 25, 25, 24, 24, 26, 23, 26, 27, 26, 26, 27, 27, 27, 27, 27, 28, 27, 27, 27, 27, 27, 26,
+];
+
+struct Code {
+    /// In the order of their codes. The end-of-string code, which no string may contain, would come next.
+    symbols: [u8; 256],
+    /// For each length: the first value that is no code of that length or less.
+    ends: [u32; LONGEST + 1],
+    /// For each length: how many codes have that length or less.
+    counts: [u32; LONGEST + 1],
+}
+
+static CODE: Code = {
+    let mut code = Code {
+        symbols: [0; 256],
+        ends: [0; LONGEST + 1],
+        counts: [0; LONGEST + 1],
+    };
+    let (mut length, mut next, mut count) = (SHORTEST, 0, 0);
+    while length <= LONGEST {
+        let mut symbol = 0;
+        while symbol < LENGTHS.len() {
+            if LENGTHS[symbol] as usize == length {
+                code.symbols[count as usize] = symbol as u8;
+                count += 1;
+                next += 1;
+            }
+            symbol += 1;
+        }
+        code.ends[length] = next;
+        code.counts[length] = count;
+        next <<= 1;
+        length += 1;
+    }
+    code
+};
+
+pub fn decode(bytes: &[u8], out: &mut Vec<u8>) -> Option<()> {
+    out.reserve(bytes.len() * 8 / SHORTEST);
+    // The lowest `count` bits are not decoded yet, and no code shorter than `length` starts them.
+    let (mut bits, mut count, mut length) = (0u64, 0, SHORTEST);
+    for byte in bytes {
+        bits = bits << 8 | u64::from(*byte);
+        count += 8;
+        while length <= count {
+            let (value, end) = ((bits >> (count - length)) as u32, *CODE.ends.get(length)?);
+            if value >= end {
+                length += 1;
+                continue;
+            }
+            out.push(CODE.symbols[(CODE.counts[length] - (end - value)) as usize]);
+            count -= length;
+            bits &= (1 << count) - 1;
+            length = SHORTEST;
+        }
+    }
+    // The padding is less than a byte of ones.
+    (count < 8 && bits == (1 << count) - 1).then_some(())
+}
