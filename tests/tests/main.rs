@@ -18,6 +18,7 @@ mod hotplug;
 mod http;
 mod images;
 mod laboratory;
+mod mesh;
 mod network;
 mod notary;
 mod power_cut;

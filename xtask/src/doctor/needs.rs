@@ -286,8 +286,8 @@ pub static NEEDS: &[Need] = &[
     },
     Need {
         name: "nginx",
-        purposes: &[Purpose::Benchmarks],
-        serves: "is the Linux guest's web server",
+        purposes: &[Purpose::Tests, Purpose::Benchmarks],
+        serves: "is a server behind the mesh, and the Linux guest's web server",
         probe: || process::find_program("nginx").map(|path| path.display().to_string()),
         remedy: |system| system.packages(&["nginx"]),
     },
@@ -299,8 +299,28 @@ pub static NEEDS: &[Need] = &[
         remedy: |system| system.packages(&["haproxy"]),
     },
     Need {
+        name: "h2load",
+        purposes: &[Purpose::Tests],
+        serves: "sends HTTP/2 requests through the mesh",
+        probe: || version("h2load", "--version", "nghttp2/"),
+        remedy: |system| system.packages(&["nghttp2-client"]),
+    },
+    Need {
+        name: "Python gRPC",
+        purposes: &[Purpose::Tests],
+        serves: "speaks gRPC and WebSocket through the mesh",
+        probe: || {
+            version(
+                "/usr/bin/python3",
+                "-cimport grpc, websockets; print('grpc', grpc.__version__)",
+                "grpc ",
+            )
+        },
+        remedy: |system| system.packages(&["python3-grpcio", "python3-websockets"]),
+    },
+    Need {
         name: "wrk",
-        purposes: &[Purpose::Benchmarks],
+        purposes: &[Purpose::Tests, Purpose::Benchmarks],
         serves: "asks web servers as fast as they answer",
         probe: || process::find_program("wrk").map(|path| path.display().to_string()),
         remedy: |system| system.packages(&["wrk"]),
