@@ -74,7 +74,7 @@ fn other_implementations_and_hostile_clients_get_the_right_answers() -> anyhow::
 }
 
 /// Runs a line in the directory with the files.
-fn shell(lab: &Lab, line: &str) -> anyhow::Result<String> {
+pub fn shell(lab: &Lab, line: &str) -> anyhow::Result<String> {
     let files = lab.scratch().path().display();
     lab.run(
         "sh",

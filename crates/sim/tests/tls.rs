@@ -54,6 +54,7 @@ fn tls(world: &mut World, node: usize) -> &Tls {
 #[track_caller]
 fn expect(world: &mut World, line: &str, part: &str) {
     let answer = world.ask(0, line).text;
+    let answer = answer.split_whitespace().collect::<Vec<_>>().join(" ");
     assert!(answer.contains(part), "{line}: {answer}");
 }
 
@@ -82,7 +83,7 @@ fn nodes_trust_their_own_cluster_and_no_other() {
     let (mut world, _) = cluster();
     let roots = [0, 1, 2].map(|node| world.answer_of(node, "tls authority"));
     assert!(roots[0] == roots[1] && roots[0] != roots[2]);
-    expect(&mut world, "net fetch https://10.77.0.2/", "200");
+    expect(&mut world, "net fetch https://10.77.0.2/", "status 200");
     expect(
         &mut world,
         "net fetch https://10.77.0.3/",
@@ -103,7 +104,7 @@ fn nodes_trust_their_own_cluster_and_no_other() {
         .put_file(0, "tls/roots.pem", roots[2].as_bytes())
         .unwrap();
     world.answer_of(0, "tls reload");
-    expect(&mut world, "net fetch https://10.77.0.3/", "200");
+    expect(&mut world, "net fetch https://10.77.0.3/", "status 200");
     // A root for servers makes nobody a node.
     world.answer_of(0, "mesh set web --tls cluster");
     for instance in ["10.77.0.2:80", "10.77.0.2:81", "10.77.0.3:80"] {
@@ -118,8 +119,24 @@ fn nodes_trust_their_own_cluster_and_no_other() {
     );
     expect(&mut world, "log", "connection refused");
     expect(&mut world, "log", "unknown authority");
-    expect(&mut world, "net fetch https://10.77.0.1:8443/", "200 OK");
+    expect(
+        &mut world,
+        "net fetch https://10.77.0.1:8443/",
+        "status 200",
+    );
     assert_eq!(tls(&mut world, 2).counters.mutual, 0);
+}
+
+#[test]
+fn a_service_that_asks_for_tls_gets_no_old_connection_without_it() {
+    let (mut world, _) = cluster();
+    world.answer_of(0, "mesh register web 10.77.0.2:80");
+    world.answer_of(0, "mesh route all --to web");
+    for (options, handshakes) in [("", 0), ("--tls cluster", 1), ("--tls cluster", 1)] {
+        world.answer_of(0, &format!("mesh set web --check none {options}"));
+        expect(&mut world, "net fetch http://10.77.0.1:8000/", "status 200");
+        assert_eq!(tls(&mut world, 0).counters.mutual, handshakes);
+    }
 }
 
 #[test]
@@ -189,7 +206,7 @@ fn a_single_node_keeps_its_authority_once_it_has_a_disk() {
         "tls reload",
         "tls/web.pem: no certificate in PEM format",
     );
-    expect(&mut world, "net fetch https://127.0.0.1/", "200 OK");
+    expect(&mut world, "net fetch https://127.0.0.1/", "status 200");
 }
 
 #[test]
@@ -197,7 +214,7 @@ fn a_certificate_is_renewed_after_a_day() {
     let mut world = single(Settings::default());
     let mut expiry_after = |hours: u64| {
         world.run_for(Duration::from_secs(hours * 3600));
-        expect(&mut world, "net fetch https://127.0.0.1/", "200 OK");
+        expect(&mut world, "net fetch https://127.0.0.1/", "status 200");
         let config = tls(&mut world, 0).config.clone().unwrap().unwrap();
         config.identity.expires_unix_secs
     };

@@ -5,6 +5,7 @@ use super::algorithm::{Algorithm, choose};
 use super::backend::{Backend, Duty, Number, State};
 use super::health::{Health, Thresholds};
 use super::probe::{Check, Probe};
+use super::protocol::Protocol;
 use super::{BACKENDS_MAX, breaker};
 use crate::base::fixed::Text;
 use crate::base::prng::Prng;
@@ -20,6 +21,7 @@ use alloc::vec::Vec;
 pub struct Rules {
     pub algorithm: Algorithm,
     pub check: Check,
+    pub protocol: Protocol,
     pub interval: Duration,
     pub thresholds: Thresholds,
     /// How long one that was unhealthy gets less than its share.
@@ -34,6 +36,7 @@ impl Default for Rules {
         Self {
             algorithm: Algorithm::RoundRobin,
             check: Check::Connect,
+            protocol: Protocol::Http1,
             interval: Duration::from_secs(2),
             thresholds: Thresholds { rise: 2, fall: 3 },
             slow_start: Duration::ZERO,
@@ -258,6 +261,7 @@ impl Group {
                 backend.probe = Some(Probe::begin(
                     now,
                     (backend.address, &rules.protection),
+                    rules.protocol,
                     &rules.check,
                     streams,
                 ));

@@ -1,5 +1,6 @@
 //! A check of a back end: does it connect, and answer as it should?
 
+use super::protocol::Protocol;
 use crate::base::fixed::Text;
 use crate::base::time::{Duration, Instant};
 use crate::net::packet::Endpoint;
@@ -38,6 +39,7 @@ impl Probe {
     pub fn begin(
         now: Instant,
         (to, protection): (Endpoint, &Protection),
+        protocol: Protocol,
         check: &Check,
         streams: &mut dyn Streams,
     ) -> Self {
@@ -48,7 +50,11 @@ impl Probe {
             _ => Default::default(),
         };
         Self {
-            stream: streams.connect_with(to, protection, Alpn::None),
+            stream: match check {
+                Check::Http { .. } => protocol.connect(to, protection, streams),
+                // A stream on a connection that is already open would prove nothing.
+                _ => streams.connect_with(to, protection, Alpn::None),
+            },
             begun: now,
             request: request.into_bytes(),
             sent: 0,
@@ -163,7 +169,13 @@ mod tests {
         let address = IpAddr::V4(Ipv4Addr::LOCALHOST);
         let mut streams = MemoryStreams::default();
         let to = Endpoint { address, port: 80 };
-        let mut probe = Probe::begin(Instant::ZERO, (to, &Protection::None), &check, &mut streams);
+        let mut probe = Probe::begin(
+            Instant::ZERO,
+            (to, &Protection::None),
+            Protocol::Http1,
+            &check,
+            &mut streams,
+        );
         let server = streams.accept(80).expect("it has connected");
         assert_eq!(probe.step(Instant::ZERO, &check, &mut streams), None);
         assert!(
@@ -208,7 +220,13 @@ mod tests {
         let address = IpAddr::V4(Ipv4Addr::LOCALHOST);
         let mut streams = MemoryStreams::default();
         let to = Endpoint { address, port: 80 };
-        let mut probe = Probe::begin(Instant::ZERO, (to, &Protection::None), &check, &mut streams);
+        let mut probe = Probe::begin(
+            Instant::ZERO,
+            (to, &Protection::None),
+            Protocol::Http1,
+            &check,
+            &mut streams,
+        );
         let late = probe.deadline();
         assert_eq!(probe.step(Instant::ZERO, &check, &mut streams), None);
         let result = probe.step(late, &check, &mut streams);

@@ -65,6 +65,23 @@ pub trait Streams {
         }
     }
 
+    /// A stream for one request to a server that speaks HTTP/2. Only the layer `http2` has these.
+    fn connect_http2(
+        &mut self,
+        _remote: Endpoint,
+        _protection: &Protection,
+    ) -> Result<StreamId, ConnectError> {
+        Err(ConnectError::Unreachable)
+    }
+
+    /// Short writes do not wait for the confirmation of earlier ones, as with `TCP_NODELAY`.
+    fn set_no_delay(&mut self, id: StreamId);
+
+    /// Was it opened with this protection? Of accepted connections, only those without TLS have `None`.
+    fn has_protection(&self, _id: StreamId, protection: &Protection) -> bool {
+        *protection == Protection::None
+    }
+
     fn state(&self, id: StreamId) -> StreamState;
 
     /// A sentence on why the connection is over, where that is an error.

@@ -169,10 +169,15 @@ pub fn http(namespace: &Namespace, address: Ipv4Addr) -> anyhow::Result<f64> {
 
 /// What `wrk` says of requests over connections that stay.
 pub fn ask_pages(namespace: &Namespace, address: Ipv4Addr, port: u16) -> anyhow::Result<Report> {
+    run_wrk(namespace, &[&format!("http://{address}:{port}/")])
+}
+
+/// The arguments end with a URL.
+pub fn run_wrk(namespace: &Namespace, arguments: &[&str]) -> anyhow::Result<Report> {
     let mut wrk = namespace.command("wrk")?;
     wrk.args(["--latency", "-t1", &format!("-c{HTTP_CONNECTIONS}")])
         .arg(format!("-d{HTTP_SECONDS}s"))
-        .arg(format!("http://{address}:{port}/"));
+        .args(arguments);
     let said = process::ask(
         &mut wrk,
         Deadline::after(Duration::from_secs(HTTP_SECONDS) + SILENCE_MAX),

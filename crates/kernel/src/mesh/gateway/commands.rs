@@ -37,7 +37,7 @@ pub const ROWS: Rows = &[command(
     Group::Network,
     "mesh",
     "route HTTP requests to services, the same way on every node",
-    "Every node accepts requests on port 8000, and with TLS on 8443. Options of set: --algorithm roundrobin|leastconn|source|random, --hash HEADER|cookie:NAME, --check tcp|none|/PATH, --expect TEXT, --interval TIME, --rise COUNT, --fall COUNT, --slow-start TIME, --stick TIME, --timeout TIME, --tls NAME|cluster, --rate REQUESTS a second. Options of route: --host HOST, --path PATH, --header NAME=VALUE, --to SERVICE=SHARE, the last two repeatedly. Options of register: --weight 1..100, --region REGION. A PERCENT of 0 ends a canary or a mirror.",
+    "Every node accepts requests on port 8000, and with TLS on 8443. Options of set: --algorithm roundrobin|leastconn|source|random, --hash HEADER|cookie:NAME, --check tcp|none|/PATH, --expect TEXT, --interval TIME, --rise COUNT, --fall COUNT, --slow-start TIME, --stick TIME, --timeout TIME, --tls NAME|cluster, --rate REQUESTS a second, --protocol http1|http2. Options of route: --host HOST, --path PATH, --header NAME=VALUE, --to SERVICE=SHARE, the last two repeatedly. Options of register: --weight 1..100, --region REGION. A PERCENT of 0 ends a canary or a mirror.",
     actions! {
         "status" [] "list services", LOOK, look(status);
         "services" [] "list services with their canaries and mirrors", LOOK, look(services);
@@ -47,6 +47,7 @@ pub const ROWS: Rows = &[command(
         "metrics" [] "show requests, latency and errors per instance", LOOK, look(overview::metrics::<Gateway>);
         "show" [SERVICE] "show the instances of a service", LOOK, look(show);
         "routes" [] "list routes, the most exact one first", LOOK, look(routes);
+        "http2" [] "show HTTP/2 connections, requests and refused attacks", LOOK, look(http2);
         "explain" [required("URL", Word::Text), any_number_of("HEADER", Word::Text)]
             "show which way a request would take, and why", LOOK, look(explain_url);
         "register" [
@@ -156,6 +157,15 @@ fn routes(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Fail
             cells! { &*route.name, &*route.host, &*route.path, headers.as_str(), to.as_str() },
         );
     }
+    Ok(())
+}
+
+fn http2(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
+    let http2 = &around.get::<Gateway>().http2;
+    report
+        .fields("http2")
+        .count("connections", http2.connections() as u64)
+        .counters(http2.counters());
     Ok(())
 }
 

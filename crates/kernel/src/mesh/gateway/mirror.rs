@@ -128,17 +128,12 @@ impl Delivery {
             .filter(|_| copy.bytes.is_some())?;
         let backend = service.group.choose(around.now, copy.key, &[])?;
         let address = service.group.get(backend)?.address;
-        let idle = around.idle.take((copy.service, backend), streams);
-        let Ok(server) = idle.map_or_else(
-            || {
-                streams.connect_with(
-                    address,
-                    &service.group.rules.protection,
-                    crate::net::tls::Alpn::Http1,
-                )
-            },
-            Ok,
-        ) else {
+        let rules = &service.group.rules;
+        let idle = around
+            .idle
+            .take((copy.service, backend), &rules.protection, streams);
+        let connect = || rules.protocol.connect(address, &rules.protection, streams);
+        let Ok(server) = idle.map_or_else(connect, Ok) else {
             service.group.get(backend)?.on_end();
             return None;
         };

@@ -18,7 +18,7 @@ use alloc::vec::Vec;
 
 pub const ENTRY: Entry = Entry {
     commands: &[super::commands::ROWS],
-    limits: &[super::OWN],
+    limits: &[super::OWN, crate::net::http2::OWN],
     ..Entry::of(|around| Box::new(Gateway::new(around.memory().heap_bytes as usize)))
 };
 
@@ -61,7 +61,7 @@ impl Gateway {
         }
         let plain = network.open_service(&mut self.ports, MESH_PORT, IDLE_TIME);
         let opened = plain.map_err(|why| (MESH_PORT, why)).and_then(|()| {
-            let tls = network.open_tls(MESH_TLS_PORT, TlsPort::Beside(MESH_PORT, Alpn::Http1));
+            let tls = network.open_tls(MESH_TLS_PORT, TlsPort::Beside(MESH_PORT, Alpn::Http));
             tls.map_err(|why| (MESH_TLS_PORT, why))
         });
         if let Err((port, why)) = opened {
@@ -99,7 +99,8 @@ impl Subsystem for Gateway {
     fn step(&mut self, around: &mut Around) {
         self.learn(around);
         self.maybe_open(around);
-        if !self.is_open && self.sessions.len() == 0 && self.idle.len() == 0 {
+        let has_http2 = self.http2.next_deadline().is_some();
+        if !self.is_open && self.sessions.len() == 0 && self.idle.len() == 0 && !has_http2 {
             return;
         }
         let now = around.now();
@@ -130,12 +131,14 @@ impl Subsystem for Gateway {
         ] {
             visit(&Usage::of(name, most).used(used as u64));
         }
+        visit(&self.http2.usage());
     }
 
     fn visit_measurements(&self, _: &Around, visit: &mut Visit<'_>) {
         if self.is_open {
             self.names.counters.visit(&[], visit);
         }
+        self.http2.counters().visit(&[], visit);
         for service in &self.registry.services {
             let name = service.name.as_str();
             service.counters.visit(&[("service", name)], visit);

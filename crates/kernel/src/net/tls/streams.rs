@@ -143,6 +143,18 @@ impl Streams for TlsStreams<'_> {
         Ok(id)
     }
 
+    fn set_no_delay(&mut self, id: StreamId) {
+        self.plain.set_no_delay(id);
+    }
+
+    fn has_protection(&self, id: StreamId, protection: &Protection) -> bool {
+        match (self.link(id).map(|link| &link.role), protection) {
+            (None, Protection::None) | (Some(Role::NodeClient), Protection::Cluster) => true,
+            (Some(Role::Client(name, _)), Protection::Tls(wanted)) => name == wanted,
+            _ => false,
+        }
+    }
+
     fn state(&self, id: StreamId) -> StreamState {
         self.link(id)
             .map_or_else(|| self.plain.state(id), Link::state)

@@ -1,0 +1,26 @@
+//! The version of HTTP that the instances of a service speak.
+
+use crate::net::packet::Endpoint;
+use crate::net::stream::{ConnectError, StreamId, Streams};
+use crate::net::tls::{Alpn, Protection};
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Protocol {
+    Http1,
+    Http2,
+}
+
+impl Protocol {
+    /// Either way, the caller writes and reads HTTP/1.1.
+    pub fn connect(
+        self,
+        to: Endpoint,
+        protection: &Protection,
+        streams: &mut dyn Streams,
+    ) -> Result<StreamId, ConnectError> {
+        match self {
+            Self::Http1 => streams.connect_with(to, protection, Alpn::Http1),
+            Self::Http2 => streams.connect_http2(to, protection),
+        }
+    }
+}
