@@ -373,6 +373,7 @@ fn the_list_of_dependencies_is_the_one_of_cargo() {
         "crates/image",
         "crates/sim",
         "crates/symbols",
+        "crates/tls",
         "xtask",
         "xtask/checks",
         "tests",

@@ -29,6 +29,8 @@ const SOURCES: &[&str] = &[
     ".cargo",
     "rust-toolchain.toml",
     "crates/kernel",
+    "crates/symbols",
+    "crates/tls",
 ];
 
 /// How the kernel is compiled; the names are those of cargo's profiles.

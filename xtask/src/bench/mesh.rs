@@ -2,19 +2,21 @@
 
 use std::cell::RefCell;
 use std::fs;
-use std::process::{Child, Stdio};
+use std::process::{Child, Command, Stdio};
 use std::rc::Rc;
 use std::time::Duration;
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 
 use super::comparison::Bench;
 use super::disk::image::Image;
 use super::guest::Guest;
 use super::net::guest::{GUEST, HOST, PREFIX, network, shape};
 use super::net::linux_guest::{self, MARKER, NGINX};
-use super::net::load::{HTTP_CONNECTIONS, ask_pages};
-use super::runs::{Measured, NO_WORSE, Party, Report, compare};
+use super::net::load::{HTTP_CONNECTIONS, ask_pages, ask_url, shake_hands};
+use super::quantity::{Promise, Unit};
+use crate::deadline::Deadline;
+use super::runs::{Measured, NO_WORSE, Party, Report, Value, compare};
 use crate::namespace::Namespace;
 use crate::process;
 use crate::qemu::devices::{Device, Role};
@@ -30,6 +32,15 @@ const DISK_MIB: usize = 1024;
 const CONNECTIONS: u16 = 8080;
 const REQUESTS: u16 = 8000;
 const REQUESTS_OF_NGINX: u16 = 8001;
+const TLS: u16 = 8443;
+const TLS_OF_NGINX: u16 = 8444;
+
+const CONNECTION_RATE: &[Value] = &[Value {
+    name: "rate",
+    unit: Unit::PerSecond("connections"),
+    promise: Promise::AtLeast(1.0),
+    of: |report| report.per_second,
+}];
 
 /// The server that they lead to, on the host's side.
 const BACKEND_CONF: &str = "worker_processes 1;
@@ -57,6 +68,7 @@ listen connections
 listen requests
   mode http
   bind :8000
+  bind :8443 ssl crt /tls.pem ssl-min-ver TLSv1.3 ciphersuites TLS_CHACHA20_POLY1305_SHA256
   http-reuse always
   server backend HOST:9000
 ";
@@ -72,6 +84,11 @@ http {
   upstream backend { server HOST:9000; keepalive 64; keepalive_requests 100000000; }
   server {
     listen 8001 backlog=1024;
+    listen 8444 ssl backlog=1024;
+    ssl_certificate /tls.pem;
+    ssl_certificate_key /tls.pem;
+    ssl_protocols TLSv1.3;
+    ssl_conf_command Ciphersuites TLS_CHACHA20_POLY1305_SHA256;
     location / { proxy_pass http://backend; proxy_http_version 1.1; proxy_set_header Connection ''; }
   }
 }
@@ -87,7 +104,11 @@ echo 'services run'
 struct Way {
     rayos: u16,
     linux: u16,
+load: Load,
 }
+
+#[derive(Clone, Copy)]
+enum Load { Requests, TlsRequests, Handshakes }
 
 /// A guest between the client and the server, which are both on its network.
 struct Proxy {
@@ -106,34 +127,33 @@ struct Backend {
 pub fn bench() -> anyhow::Result<Bench> {
     let share = |proxy| Rc::new(RefCell::new(proxy));
     let (rayos, linux) = (share(boot_rayos()?), share(boot_linux()?));
-    let pairs = [
-        ("TCP connections", "lb", CONNECTIONS, "HAProxy", CONNECTIONS),
-        ("HTTP requests", "mesh", REQUESTS, "HAProxy", REQUESTS),
-        (
-            "HTTP requests",
-            "mesh",
-            REQUESTS,
-            "nginx",
-            REQUESTS_OF_NGINX,
-        ),
-    ];
-    let comparisons = pairs
-        .iter()
-        .flat_map(|(passed_on, own, port, name, peer_port)| {
-            let ours: Party<Way> = (own.to_string(), rayos.clone());
-            let peer: Party<Way> = (name.to_string(), linux.clone());
-            let way = Way {
-                rayos: *port,
-                linux: *peer_port,
-            };
-            compare(passed_on, way, &ours, &peer, NO_WORSE)
-        });
+let tcp = [("HAProxy", CONNECTIONS)];
+let http = [("HAProxy", REQUESTS), ("nginx", REQUESTS_OF_NGINX)];
+let https = [("HAProxy", TLS), ("nginx", TLS_OF_NGINX)];
+let mut comparisons = Vec::new();
+for (passed_on, load, own, port, peers) in [
+("TCP connections", Load::Requests, "lb", CONNECTIONS, &tcp[..]),
+("HTTP requests", Load::Requests, "mesh", REQUESTS, &http),
+("HTTPS requests", Load::TlsRequests, "mesh", TLS, &https),
+("new TLS connections", Load::Handshakes, "mesh", TLS, &https),
+] {
+let ours: Party<Way> = (own.to_string(), rayos.clone());
+let values = match load {
+Load::Handshakes => CONNECTION_RATE,
+_ => NO_WORSE,
+};
+for (name, peer_port) in peers {
+let peer: Party<Way> = (name.to_string(), linux.clone());
+let way = Way { rayos: port, linux: *peer_port, load };
+comparisons.extend(compare(passed_on, way, &ours, &peer, values));
+}
+}
     Ok(Bench {
         name: "mesh",
         notes: vec![format!(
-            "`wrk` asks over {HTTP_CONNECTIONS} connections that stay. It and the server, nginx with a short answer, run on this host; the guest passes on connections byte by byte, or requests one by one. The guest that is not measured stands still."
+            "`wrk` asks over {HTTP_CONNECTIONS} connections that stay. It and the server, nginx with a short answer, run on this host; the guest passes on connections byte by byte, or requests one by one. With TLS, all use X25519, an ECDSA P-256 certificate and ChaCha20-Poly1305; new connections come from `h2load`, each with a full handshake and one request. The guest that is not measured stands still."
         )],
-        comparisons: comparisons.collect(),
+        comparisons,
     })
 }
 
@@ -156,6 +176,7 @@ fn boot_rayos() -> anyhow::Result<Proxy> {
         &format!("lb add proxy {HOST}:9000"),
         &format!("mesh register backend {HOST}:9000"),
         "mesh route all --to backend",
+"tls reload",
     ] {
         guest.ask_rayos(line, ASK_WITHIN)?;
     }
@@ -171,6 +192,7 @@ fn boot_linux() -> anyhow::Result<Proxy> {
             HAPROXY_CONF.replace("HOST", &host),
         )?;
         fs::write(root.join("nginx.conf"), NGINX_CONF.replace("HOST", &host))?;
+fs::write(root.join("tls.pem"), certificate()?)?;
         Ok(())
     })?;
     let shape = shape(&namespace)
@@ -179,6 +201,15 @@ fn boot_linux() -> anyhow::Result<Proxy> {
     let backend = Backend::start(&namespace)?;
     let guest = Guest::boot_linux(shape, &linux.kernel, &linux.initramfs, MARKER)?;
     Proxy::new(guest, namespace, backend, None)
+}
+
+/// A certificate and its key, of the kind that a node issues itself.
+fn certificate() -> anyhow::Result<String> {
+let mut openssl = Command::new("openssl");
+openssl.args("req -x509 -noenc -subj /CN=linux -newkey ec -pkeyopt group:P-256 -keyout -".split(' '));
+let said = process::ask(&mut openssl, Deadline::after(ASK_WITHIN))?;
+ensure!(said.success, "openssl: {}", said.stderr);
+Ok(said.stdout)
 }
 
 impl Proxy {
@@ -223,7 +254,12 @@ impl Measured<Way> for Proxy {
             false => way.linux,
         };
         self.guest.resume()?;
-        let report = ask_pages(&self.namespace, GUEST, port);
+        let https = format!("https://{GUEST}:{port}/");
+let report = match way.load {
+Load::Requests => ask_pages(&self.namespace, GUEST, port),
+Load::TlsRequests => ask_url(&self.namespace, &https),
+Load::Handshakes => shake_hands(&self.namespace, &https),
+};
         self.guest.pause()?;
         report
     }

@@ -314,7 +314,7 @@ pub static NEEDS: &[Need] = &[
     },
     Need {
         name: "h2load",
-        purposes: &[Purpose::Tests],
+        purposes: &[Purpose::Tests, Purpose::Benchmarks],
         serves: "sends HTTP/2 requests through the mesh",
         probe: || version("h2load", "--version", "nghttp2/"),
         remedy: |system| system.packages(&["nghttp2-client"]),

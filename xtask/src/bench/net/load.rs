@@ -32,6 +32,7 @@ const LOST_AFTER: Duration = Duration::from_millis(200);
 
 pub const HTTP_CONNECTIONS: usize = 16;
 pub const HTTP_SECONDS: u64 = 3;
+const HANDSHAKES: u32 = 480;
 
 fn connect(address: Ipv4Addr, port: u16) -> anyhow::Result<TcpStream> {
     let stream = TcpStream::connect_timeout(&(address, port).into(), CONNECT_WITHIN)
@@ -169,15 +170,14 @@ pub fn http(namespace: &Namespace, address: Ipv4Addr) -> anyhow::Result<f64> {
 
 /// What `wrk` says of requests over connections that stay.
 pub fn ask_pages(namespace: &Namespace, address: Ipv4Addr, port: u16) -> anyhow::Result<Report> {
-    run_wrk(namespace, &[&format!("http://{address}:{port}/")])
+    ask_url(namespace, &format!("http://{address}:{port}/"))
 }
 
-/// The arguments end with a URL.
-pub fn run_wrk(namespace: &Namespace, arguments: &[&str]) -> anyhow::Result<Report> {
+pub fn ask_url(namespace: &Namespace, url: &str) -> anyhow::Result<Report> {
     let mut wrk = namespace.command("wrk")?;
     wrk.args(["--latency", "-t1", &format!("-c{HTTP_CONNECTIONS}")])
         .arg(format!("-d{HTTP_SECONDS}s"))
-        .args(arguments);
+        .arg(url);
     let said = process::ask(
         &mut wrk,
         Deadline::after(Duration::from_secs(HTTP_SECONDS) + SILENCE_MAX),
@@ -191,6 +191,20 @@ pub fn run_wrk(namespace: &Namespace, arguments: &[&str]) -> anyhow::Result<Repo
             said.stdout.trim(),
             said.stderr.trim()
         )
+    })
+}
+
+/// Each request has a new connection with a full handshake; `wrk` would resume sessions. Only the rate is measured.
+pub fn shake_hands(namespace: &Namespace, url: &str) -> anyhow::Result<Report> {
+    let mut h2load = namespace.command("h2load")?;
+    h2load.args(["--h1", "-HConnection: close", &format!("-c{HTTP_CONNECTIONS}"), &format!("-n{HANDSHAKES}"), url]);
+    let began = Instant::now();
+    let said = process::ask(&mut h2load, Deadline::after(2 * SILENCE_MAX))?.stdout;
+    ensure!(said.contains(&format!(" {HANDSHAKES} 2xx")), "h2load: {said}");
+    Ok(Report {
+        per_second: f64::from(HANDSHAKES) / began.elapsed().as_secs_f64(),
+        p50: f64::NAN,
+        p99: f64::NAN,
     })
 }
 
