@@ -69,7 +69,7 @@ pub fn run(
     session.run(&format!("containers stop {NAME}"))?;
     session.run(&format!("containers remove {NAME}"))?;
     ask(&mut session, &command)?;
-    session.follow(&format!("containers follow {NAME}"), &mut |printed| {
+    session.follow(&format!("containers logs -f {NAME}"), &mut |printed| {
         // A reader that went away has seen what it wanted; the program goes on.
         let mut stdout = std::io::stdout().lock();
         let _ = stdout.write_all(printed).and_then(|()| stdout.flush());

@@ -6,6 +6,8 @@ use crate::subsystem;
 
 pub const COMMANDS: &str = "/api/v1";
 const IMAGES: &str = "/images/";
+const SECRETS: &str = "/secrets/";
+const REGISTRY: &str = "/v2/";
 
 pub enum Route<'a> {
     Asset(&'static Asset),
@@ -15,6 +17,10 @@ pub enum Route<'a> {
     Command(&'a str),
     /// The path behind `/images/`: a program is stored under that name.
     Image(&'a str),
+    /// The same for a secret.
+    Secret(&'a str),
+    /// The path behind `/v2/`: another node pulls an image.
+    Registry(&'a str),
     /// The measurements of each second, without end.
     Live,
     /// `*`: the server as a whole.
@@ -38,6 +44,12 @@ pub fn find<'a>(
     }
     if let Some(name) = path.strip_prefix(IMAGES) {
         return Route::Image(name);
+    }
+    if let Some(name) = path.strip_prefix(SECRETS) {
+        return Route::Secret(name);
+    }
+    if let Some(path) = path.strip_prefix(REGISTRY) {
+        return Route::Registry(path);
     }
     match path.strip_prefix(COMMANDS) {
         Some("" | "/") => Route::Command("help"),
@@ -67,7 +79,7 @@ impl Route<'_> {
     pub const fn allow(&self) -> &'static str {
         match self {
             Self::Command(_) => "Allow: GET, HEAD, POST, OPTIONS\r\n",
-            Self::Image(_) => "Allow: PUT, OPTIONS\r\n",
+            Self::Image(_) | Self::Secret(_) => "Allow: PUT, OPTIONS\r\n",
             _ => "Allow: GET, HEAD, OPTIONS\r\n",
         }
     }
@@ -76,7 +88,7 @@ impl Route<'_> {
     pub const fn refusal(&self) -> &'static str {
         match self {
             Self::Command(_) => "method not allowed; commands accept only GET, HEAD and POST",
-            Self::Image(_) => "method not allowed; this path accepts only PUT",
+            Self::Image(_) | Self::Secret(_) => "method not allowed; this path accepts only PUT",
             _ => "method not allowed; this path accepts only GET and HEAD",
         }
     }
@@ -84,8 +96,8 @@ impl Route<'_> {
     pub const fn allows(&self, method: Method) -> bool {
         match method {
             Method::Options => true,
-            Method::Put => matches!(self, Self::Image(_)),
-            Method::Get | Method::Head => !matches!(self, Self::Image(_)),
+            Method::Put => matches!(self, Self::Image(_) | Self::Secret(_)),
+            Method::Get | Method::Head => !matches!(self, Self::Image(_) | Self::Secret(_)),
             Method::Post => matches!(self, Self::Command(_)),
             _ => false,
         }

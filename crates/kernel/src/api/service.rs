@@ -8,6 +8,7 @@ use super::live::Live;
 use super::origin::{self, Foreign, Way};
 use super::route::{self, Route};
 use super::trust::Trust;
+use super::upload::Upload;
 use super::web::METRICS_PORT;
 use super::worker::{End, Worker};
 use crate::base::asker::Asker;
@@ -65,6 +66,8 @@ pub struct Api {
     counters: ApiCounters,
     /// The longest file that is taken.
     pub file_bytes_max: usize,
+    /// Would the gate let a client with the token store an image?
+    pub may_store_images: bool,
     /// Those that nobody was told of yet.
     denials: Queue<(IpAddr, Denied), API_DENIALS_MAX>,
     denials_lost: u64,
@@ -89,6 +92,7 @@ impl Api {
             high_water: 0,
             counters: ApiCounters::default(),
             file_bytes_max: 0,
+            may_store_images: false,
             denials: Queue::new(),
             denials_lost: 0,
         }
@@ -365,7 +369,9 @@ impl Service for Api {
             Route::Asset(asset) => asset.response(request.head.if_none_match),
             Route::Page(page) => return self.page(now, page, request, way),
             Route::Command(path) => return self.command(now, path, request, way),
-            Route::Image(name) => return self.store(now, name, request, way),
+            Route::Image(name) => return self.store(now, Upload::Image, name, request, way),
+            Route::Secret(name) => return self.store(now, Upload::Secret, name, request, way),
+            Route::Registry(path) => return self.serve_image(now, path, request, way),
             Route::Live => return self.watch(now, request, way),
             Route::Server => {
                 Response::error(Status::BAD_REQUEST, "only OPTIONS can be used with *")

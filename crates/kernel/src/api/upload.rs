@@ -1,4 +1,4 @@
-//! `PUT /images/NAME`: a program comes as a file, and a command stores it.
+//! Files by HTTP: uploads of images and secrets, and images for other nodes.
 
 use super::line;
 use super::origin::Way;
@@ -6,6 +6,8 @@ use super::service::Api;
 use super::worker::Worker;
 use crate::base::time::Instant;
 use crate::net::http::{Framing, JSON, Reply, Request, Response, Status};
+use crate::subsystem::BYTES;
+use crate::workloads::containers::{MANIFEST, SECRET_BYTES_MAX};
 use alloc::format;
 use alloc::vec::Vec;
 
@@ -13,12 +15,20 @@ const NO_FILE: &str = "no file came with the request; use curl -T FILE";
 const TOO_LONG: &str =
     "the file is larger than 8 MiB, or than 1/64 of the node's memory; give the node more memory";
 const NO_MEMORY: &str = "no memory for the file; try again later";
+const SECRET_TOO_LONG: &str = "the secret is larger than 4 KiB";
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Upload {
+    Image,
+    Secret,
+}
 
 impl Api {
     /// Has a worker take the file, and then type the command that stores it.
     pub(super) fn store(
         &mut self,
         now: Instant,
+        upload: Upload,
         name: &str,
         request: &Request<'_>,
         way: Way,
@@ -31,21 +41,74 @@ impl Api {
         let Framing::Length(length) = request.head.framing else {
             return refused(Status::LENGTH_REQUIRED, NO_FILE);
         };
-        if length > self.file_bytes_max {
-            return refused(Status::CONTENT_TOO_LARGE, TOO_LONG);
+        let (command, bytes_max, too_long) = match upload {
+            Upload::Image => ("containers/receive", self.file_bytes_max, TOO_LONG),
+            Upload::Secret => (
+                "containers/secrets/receive",
+                SECRET_BYTES_MAX,
+                SECRET_TOO_LONG,
+            ),
+        };
+        if length > bytes_max {
+            return refused(Status::CONTENT_TOO_LARGE, too_long);
         }
         let Some(index) = self.workers.iter().position(Worker::is_free) else {
             return Reply::Wait;
         };
         let name = name.replace('/', "%2F");
-        let line = match line::build(&format!("containers/receive/{name}/{index}"), &[]) {
+        let line = match line::build(&format!("{command}/{name}/{index}"), &[]) {
             Ok(line) => line,
             Err(bad) => return refused(Status::BAD_REQUEST, bad.sentence()),
         };
-        if !self.workers[index].expect_file(length) {
+        // A sender without the right gets no memory. Its command still runs, so that the gate refuses and records it.
+        let is_kept = upload == Upload::Secret || self.may_store_images;
+        if !self.workers[index].expect_file(length, is_kept) {
             return refused(Status::UNAVAILABLE, NO_MEMORY);
         }
         self.begin(now, &line, asker, JSON)
+    }
+
+    /// The part of the OCI distribution protocol that `containers pull` needs.
+    pub(super) fn serve_image(
+        &mut self,
+        now: Instant,
+        path: &str,
+        request: &Request<'_>,
+        way: Way,
+    ) -> Reply {
+        let asker = match self.asker_of(now, request, way) {
+            Ok(asker) => asker,
+            Err(reply) => return reply,
+        };
+        // One at a time, so that a file cannot go to the wrong request.
+        if self
+            .workers
+            .iter()
+            .any(|it| it.awaited.as_deref() == Some(path))
+        {
+            return Reply::Wait;
+        }
+        let reply = match line::build("containers/serve", path.as_bytes()) {
+            Ok(line) => self.begin(now, &line, asker, JSON),
+            Err(bad) => Reply::Response(Response::error(Status::BAD_REQUEST, bad.sentence())),
+        };
+        if let Reply::Job(index) = reply {
+            self.workers[index].awaited = Some(path.into());
+        }
+        reply
+    }
+
+    /// Gives what `containers serve` has read to a request for that path, if one is still there.
+    pub fn on_served(&mut self, path: &str, bytes: Vec<u8>) {
+        let content_type = if path.contains("/manifests/") {
+            MANIFEST
+        } else {
+            BYTES
+        };
+        let mut workers = self.workers.iter_mut();
+        if let Some(worker) = workers.find(|it| it.awaited.as_deref() == Some(path)) {
+            worker.attach(content_type, bytes);
+        }
     }
 
     /// Files that have come whole, with the workers whose commands want them.

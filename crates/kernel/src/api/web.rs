@@ -153,6 +153,11 @@ impl Subsystem for Web {
     fn step(&mut self, around: &mut Around) {
         let now = around.now();
         let is_listening = around.is_listening();
+        self.api.may_store_images =
+            self.api.has_token() && Containers::may_receive(around, Subject::Api);
+        for (path, bytes) in around.get_mut::<Containers>().served.drain(..) {
+            self.api.on_served(&path, bytes);
+        }
         self.server.clock = around.clock;
         around.with(|history: &mut History, around| {
             around.with(|network: &mut Network, around| {

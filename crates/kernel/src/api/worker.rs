@@ -14,6 +14,7 @@ use crate::limits::API_ANSWER_BYTES;
 use crate::net::http::JSON;
 use crate::subsystem::BYTES;
 use alloc::boxed::Box;
+use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
 const TEXT: &str = "text/plain; charset=utf-8";
@@ -56,6 +57,10 @@ pub struct Worker {
     /// A file that the command is about, and how much of it is still to come; the line is typed behind it.
     file: Vec<u8>,
     file_left: usize,
+    /// The path of a file that the command is to read.
+    pub awaited: Option<Box<str>>,
+    /// That file with its type. It is sent in place of the answer if the command succeeds.
+    attached: Option<(&'static str, VecDeque<u8>)>,
     place: Place,
     answer: Box<Queue<u8, API_ANSWER_BYTES>>,
     end: Option<End>,
@@ -80,6 +85,8 @@ impl Worker {
             untyped: 0,
             file: Vec::new(),
             file_left: 0,
+            awaited: None,
+            attached: None,
             place: Place::Outside,
             answer: Box::default(),
             end: None,
@@ -115,16 +122,19 @@ impl Worker {
         self.asker = asker;
     }
 
-    /// A file of that length comes first. Says whether there is memory for it.
-    pub fn expect_file(&mut self, length: usize) -> bool {
+    /// A file of that length comes first, and is kept or dropped. Says whether there is memory for it.
+    pub fn expect_file(&mut self, length: usize, is_kept: bool) -> bool {
         self.file = Vec::new();
-        self.file_left = length;
-        self.file.try_reserve_exact(length).is_ok()
+        let has_memory = !is_kept || self.file.try_reserve_exact(length).is_ok();
+        self.file_left = if has_memory { length } else { 0 };
+        has_memory
     }
 
     pub fn receive(&mut self, bytes: &[u8]) {
         let count = bytes.len().min(self.file_left);
-        self.file.extend_from_slice(&bytes[..count]);
+        if self.file.capacity() > 0 {
+            self.file.extend_from_slice(&bytes[..count]);
+        }
         self.file_left -= count;
     }
 
@@ -134,13 +144,24 @@ impl Worker {
         is_whole.then(|| core::mem::take(&mut self.file))
     }
 
+    pub fn attach(&mut self, content_type: &'static str, file: Vec<u8>) {
+        (self.awaited, self.attached) = (None, Some((content_type, file.into())));
+    }
+
+    fn attachment(&self) -> Option<(&'static str, &[u8])> {
+        let (content_type, file) = self.attached.as_ref()?;
+        // It only shrinks from the front, so it is in one piece.
+        (self.end == Some(End::Verdict(Verdict::Succeeded)))
+            .then_some((*content_type, file.as_slices().0))
+    }
+
     /// Whose command it is.
     pub const fn asker(&self) -> Asker {
         self.asker
     }
 
-    pub const fn content_type(&self) -> &'static str {
-        self.content_type
+    pub fn content_type(&self) -> &'static str {
+        self.attachment().map_or(self.content_type, |it| it.0)
     }
 
     /// How it ended, once it has.
@@ -154,16 +175,22 @@ impl Worker {
     }
 
     pub fn answer(&self) -> &[u8] {
-        self.answer.oldest()
+        self.attachment().map_or(self.answer.oldest(), |it| it.1)
     }
 
     /// Is what `answer` shows all that there will be?
     pub fn is_whole(&self) -> bool {
-        self.end.is_some() && self.answer.oldest().len() == self.answer.len()
+        self.attachment().is_some()
+            || (self.end.is_some() && self.answer.oldest().len() == self.answer.len())
     }
 
     pub fn consume(&mut self, count: usize) {
-        self.answer.skip(count);
+        match (&mut self.attached, self.end) {
+            (Some((_, file)), Some(End::Verdict(Verdict::Succeeded))) => {
+                drop(file.drain(..count.min(file.len())))
+            }
+            _ => self.answer.skip(count),
+        }
     }
 
     /// The request is over; says whether its command was still running.
@@ -173,6 +200,7 @@ impl Worker {
         self.busy_until = None;
         (self.file, self.file_left) = (Vec::new(), 0);
         self.answer.clear();
+        (self.awaited, self.attached) = (None, None);
         self.released = Some(now);
         was_running
     }

@@ -111,6 +111,22 @@ impl Network {
         work(&mut streams, &mut OutletDatagrams(&outlet));
     }
 
+    /// Lends the connections that exist or wait at these ports; none can be opened. Unlike `with_sockets`, it leaves the
+    /// device handlers to the caller.
+    pub fn with_open_streams(
+        &mut self,
+        now: Instant,
+        services: &ServicePorts,
+        work: impl FnOnce(&mut dyn Streams),
+    ) {
+        work(&mut TcpStreams {
+            now,
+            tcp: &mut self.tcp,
+            ports: services,
+            source_of: &mut |_| None,
+        });
+    }
+
     /// Does it lead back to this machine?
     pub fn is_own(&self, address: IpAddr) -> bool {
         let interfaces = &self.stack.interfaces;

@@ -108,14 +108,19 @@ fn fetch(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, F
         }
     };
     Ok(Then::wait(FETCH_LIMIT, async move |mut cx| {
-        let fetched = get(&mut cx, url, file).await?;
+        let fetched = get(&mut cx, url, file, "").await?;
         cx.show(|out| report::fetch(&fetched, out));
         Ok(())
     }))
 }
 
 /// Fetches a page, into a file where one is wished.
-pub async fn get(cx: &mut Cx, url: Url, file: Option<Wish>) -> Result<Box<Fetch>, Failure> {
+pub async fn get(
+    cx: &mut Cx,
+    url: Url,
+    file: Option<Wish>,
+    more_headers: &str,
+) -> Result<Box<Fetch>, Failure> {
     let (address, is_saved) = (url.address(), file.is_some());
     cx.until(|around| {
         around.get::<Network>().is_ready_for(address) && (!is_saved || files::is_ready(around))
@@ -127,7 +132,7 @@ pub async fn get(cx: &mut Cx, url: Url, file: Option<Wish>) -> Result<Box<Fetch>
         let files = &mut around.get_mut::<Storage>().files;
         let file = file.map(|wish| files.start(wish, None)).transpose()?;
         let headers = span.map(|open| around.spans.headers(open.context()));
-        let headers = headers.unwrap_or_default();
+        let headers = headers.unwrap_or_default() + more_headers;
         let begun = around
             .get_mut::<Outbound>()
             .fetch(now, url, (file, headers), reply);

@@ -5,6 +5,8 @@ use crate::base::report::{Report, Value};
 use crate::base::time::Duration;
 use crate::net::dns::{Answer, Failure, Name};
 use crate::net::http::{Fetch, FetchError, Fetched};
+use alloc::format;
+use alloc::string::{String, ToString};
 use core::fmt::{self, Display, Write};
 
 /// Bytes of one line of a body that are shown.
@@ -38,7 +40,7 @@ pub fn fetch(fetch: &Fetch, report: &mut Report) {
     let shown = fetch.shown();
     let fetched = match fetch.result() {
         Some(Ok(fetched)) => fetched,
-        Some(Err(error)) => return failed(error, fetch, report),
+        Some(Err(error)) => return report.fail(format_args!("{}", failure(error, fetch))),
         None => return,
     };
     let mut fields = report.fields("answer");
@@ -78,20 +80,19 @@ impl<H: Display> Display for Unresolved<H> {
     }
 }
 
-fn failed(error: FetchError, fetch: &Fetch, report: &mut Report) {
+/// Why a fetch has failed.
+pub fn failure(error: FetchError, fetch: &Fetch) -> String {
     let (host, port) = (&fetch.url().host, fetch.url().port);
     match error {
-        FetchError::Name(failure) => report.fail(format_args!("{}", Unresolved(host, failure))),
+        FetchError::Name(failure) => Unresolved(host, failure).to_string(),
         FetchError::NotConnected(reason) => {
-            report.fail(format_args!(
-                "could not connect to {host} port {port}: {reason}"
-            ));
+            format!("could not connect to {host} port {port}: {reason}")
         }
         FetchError::NotSaved => {
             let reason = fetch.refusal().unwrap_or("the operation was cancelled");
-            report.fail(format_args!("could not save the file: {reason}"));
+            format!("could not save the file: {reason}")
         }
-        error => report.fail(format_args!("{error}")),
+        error => error.to_string(),
     }
 }
 

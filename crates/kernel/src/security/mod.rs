@@ -1,5 +1,6 @@
 //! L3: the gate, the security policy, the audit trail and the measured boot.
 
+mod access;
 pub mod audit;
 mod commands;
 mod facts;

@@ -350,6 +350,7 @@ fn the_port_for_monitoring_serves_nothing_else() {
 fn a_file_comes_whole_before_the_command_that_stores_it_and_only_with_the_token() {
     let mut rig = rig();
     rig.api.file_bytes_max = 5000;
+    rig.api.may_store_images = true;
     let file = "x".repeat(5000);
     let mut put = |headers: &str, file: &str| {
         let answer = rig.ask_from(HOST, "PUT /images/hello:1", headers, file);
@@ -362,4 +363,12 @@ fn a_file_comes_whole_before_the_command_that_stores_it_and_only_with_the_token(
     assert_eq!(put("", &file).0, 401);
     assert_eq!(put(TOKEN, &(file + "x")).0, 413);
     assert_eq!(put(TOKEN, ""), (411, vec![], vec![]));
+}
+
+#[test]
+fn the_file_of_a_sender_without_the_right_is_not_kept() {
+    let mut rig = rig();
+    rig.api.file_bytes_max = 5000;
+    rig.ask_from(HOST, "PUT /images/hello:1", TOKEN, &"x".repeat(5000));
+    assert_eq!((rig.lines.len(), rig.files.len()), (1, 0));
 }

@@ -173,7 +173,11 @@ impl Asking<'_> {
                     task: Some(task),
                     ..Ran::default()
                 }),
-                Then::Done | Then::Last(_) | Then::Attach(_) => Ok(Ran::default()),
+                Then::Attach(terminal) => Ok(Ran {
+                    terminal: Some(terminal),
+                    ..Ran::default()
+                }),
+                Then::Done | Then::Last(_) => Ok(Ran::default()),
             },
             Run::Session(act) => Ok(self.act(act, &call, report)),
             Run::Change(change) => {

@@ -4,15 +4,18 @@ use super::Containers;
 use super::image_commands::{self, LIMIT, remembered, sweep};
 use super::images::{Image, parse_name, stem};
 use super::program::Program;
+use super::pull::Download;
+use super::registry::Reference;
 use super::settings::{CHANGEABLE, OPTIONS, Settings};
 use crate::base::digest::Hex;
 use crate::base::report::{Report, Value};
+use crate::base::subject::Subject;
 use crate::storage::commands::files;
 use crate::subsystem::*;
 use crate::workloads::name::Name;
 use alloc::boxed::Box;
-
-const LINES_USUAL: usize = 20;
+use alloc::string::String;
+use alloc::vec::Vec;
 
 const NAME: Argument = required("NAME", Word::Text);
 
@@ -20,21 +23,21 @@ pub const ROWS: Rows = &[command(
     Group::Workloads,
     "containers",
     "run WebAssembly programs",
-    "IMAGE is a program that was stored with pull or by HTTP, or a .wasm file of the exchange partition, built for wasm32-wasip1. Options of run: --name NAME, --port PORT (may be repeated), --env NAME=VALUE, --volume FOLDER:PATH, --health PATH|tcp, --memory SIZE, --cpu SHARE, --restart never|on-failure|always, and -- before the program's own arguments.",
+    "IMAGE is a program that was stored with pull or by HTTP, a .wasm file of the exchange partition, or HOST/NAME:TAG in a registry, built for wasm32-wasip1. Options of run and create: --name NAME, --port PORT[:INNER], --env NAME=VALUE, --volume FOLDER:PATH, --secret NAME, --pod POD, --tenant TENANT, --expose PORT, --connect HOST:PORT, --health, --startup, --liveness or --readiness /PATH|tcp|exec:ARGUMENTS, --memory SIZE, --cpu SHARE, --disk SIZE, --bandwidth SIZE, --project FILE, --restart never|on-failure|always, and -- before the program's own arguments.",
     actions! {
         "list" [] "list containers", LOOK, look(list);
         "run" [required("IMAGE", Word::File), any_number_of("OPTION", Word::Phrase(offer))]
             "run a program in a new container", ADMINISTER_FROM_FILE, change(run);
-        "logs" [NAME, optional("LINES", Word::Number { least: 1, most: 10_000 })]
-            "show what a container's program has printed", AUDIT, look(logs);
+        "create" [required("IMAGE", Word::File), any_number_of("OPTION", Word::Phrase(offer))]
+            "create a container without starting it", ADMINISTER_FROM_FILE, change(create_only);
         "inspect" [NAME] "show the settings of a container", AUDIT, look(inspect);
-        "start" [NAME] "run the program of a container that has ended", ADMINISTER, change(start);
+        "start" [NAME] "run the program of a container that does not run", ADMINISTER, change(start);
         "stop" [NAME] "end a container's program", ADMINISTER, change(stop);
         "restart" [NAME] "end a container's program and run it again", ADMINISTER, change(restart);
         "pause" [NAME] "pause a container's program", ADMINISTER, change(pause);
         "resume" [NAME] "resume a paused program", ADMINISTER, change(resume);
         "limit" [NAME, any_number_of("OPTION", Word::Phrase(offer_changeable))]
-            "change --memory, --cpu or --restart of a container", ADMINISTER, change(limit);
+            "change --memory, --cpu, --disk, --bandwidth or --restart of a container", ADMINISTER, change(limit);
         "remove" [NAME] "remove a container that does not run", ADMINISTER_TO_FILE, change(remove);
     },
 )];
@@ -53,7 +56,7 @@ fn offer(words: &[&str], offer: &mut dyn FnMut(&'static str)) {
             .into_iter()
             .for_each(offer),
         Some(last) if OPTIONS.contains(last) => {}
-        _ => OPTIONS.into_iter().for_each(offer),
+        _ => OPTIONS.iter().copied().for_each(offer),
     }
 }
 
@@ -72,13 +75,9 @@ fn list(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failur
     ];
     let now = around.now();
     let mut table = report.table("containers", columns);
-    for container in &around.get::<Containers>().all {
+    for container in around.get::<Containers>().listed() {
         let settings = &container.settings;
-        let mut ports = crate::base::fixed::Text::<64>::new();
-        for port in &settings.ports {
-            let blank = if ports.is_empty() { "" } else { " " };
-            let _ = core::fmt::Write::write_fmt(&mut ports, format_args!("{blank}{port}"));
-        }
+        let ports = settings.published().collect::<Vec<_>>().join(" ");
         table.row(cells! {
             settings.name.as_str(),
             settings.image.as_str(),
@@ -96,45 +95,86 @@ fn list(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failur
 }
 
 /// Is it a program, or a compiled one, and not an image's name?
-fn is_file(word: &str) -> bool {
+pub fn is_file(word: &str) -> bool {
     [".wasm", ".native"].iter().any(|end| word.ends_with(end))
 }
 
 fn run(call: &Call<'_>, _: &mut Around, _: &mut Report) -> Result<Then, Failure> {
+    new_container(call, true)
+}
+
+fn create_only(call: &Call<'_>, _: &mut Around, _: &mut Report) -> Result<Then, Failure> {
+    new_container(call, false)
+}
+
+fn new_container(call: &Call<'_>, is_started: bool) -> Result<Then, Failure> {
+    let subject = call.subject;
     let word: Box<str> = call.text(0).unwrap_or_default().into();
     let words = call.arguments.get(1..).unwrap_or_default();
     let mut settings = Settings::parse(&word, words)?;
     Ok(Then::wait(LIMIT, async move |mut cx| {
         cx.until(files::is_ready).await;
         cx.with(|around, _| around.get::<Containers>().check_name(&settings))?;
-        let image = resolve(&mut cx, &word, &settings.name).await?;
+        resolve(&mut cx, subject, &mut settings).await?;
         let name = settings.name.clone();
-        (settings.image, settings.digest) = (image.name.as_str().into(), image.digest);
-        create(&mut cx, settings).await?;
-        cx.say(format_args!("started {name}"));
+        if is_started {
+            create(&mut cx, settings).await?;
+            cx.say(format_args!("started {name}"));
+            return Ok(());
+        }
+        cx.with(|around, _| {
+            let now = around.now();
+            around.get_mut::<Containers>().add(now, settings, None)
+        })?;
+        remembered(&mut cx).await;
+        cx.say(format_args!("created {name}"));
         Ok(())
     }))
 }
 
-/// The image that a word names; a file becomes one.
-pub async fn resolve(cx: &mut Cx, word: &str, container: &Name) -> Result<Image, Failure> {
+/// Binds the settings to the program that their image is now.
+pub async fn resolve(
+    cx: &mut Cx,
+    subject: Subject,
+    settings: &mut Settings,
+) -> Result<(), Failure> {
+    let image = image_of(cx, subject, &settings.image, &settings.name).await?;
+    (settings.image, settings.digest) = (image.name.as_str().into(), image.digest);
+    Ok(())
+}
+
+/// The image that a word names; a file or an artefact of a registry becomes one.
+async fn image_of(
+    cx: &mut Cx,
+    subject: Subject,
+    word: &str,
+    container: &Name,
+) -> Result<Image, Failure> {
     let known = cx.with(|around, _| around.get::<Containers>().images.find(word).cloned());
     if let Some(image) = known {
         return Ok(image);
     }
     if !is_file(word) {
-        return Err(Containers::NO_IMAGE.into());
+        let reference = Reference::parse(word).ok_or(Containers::NO_IMAGE)?;
+        let download = Download {
+            subject,
+            name: image_commands::name_of(&reference.name)?,
+            headers: String::new(),
+        };
+        return download.pull(cx, &reference).await;
     }
     let bytes = image_commands::read(cx, word).await?;
     let name = parse_name(stem(word)).or_else(|| parse_name(container));
-    image_commands::keep(cx, name.ok_or(Containers::NO_IMAGE)?, bytes).await
+    image_commands::keep(cx, name.ok_or(Containers::NO_IMAGE)?, bytes, None).await
 }
 
 /// Runs a program in a new container.
 pub async fn create(cx: &mut Cx, settings: Settings) -> Result<(), Failure> {
     let started = cx.ask(|around, reply| {
         let now = around.now();
-        around.get_mut::<Containers>().add(now, settings, reply)
+        around
+            .get_mut::<Containers>()
+            .add(now, settings, Some(reply))
     });
     started.await??;
     remembered(cx).await;
@@ -173,16 +213,6 @@ fn inspect(call: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), 
     Ok(())
 }
 
-fn logs(call: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
-    let lines = call.number(1).map_or(LINES_USUAL, |lines| lines as usize);
-    let container = around.get::<Containers>().seen(call)?;
-    let mut text = report.text("");
-    container.printed.visit_lines(lines, |line| {
-        text.line(line);
-    });
-    Ok(())
-}
-
 fn start(call: &Call<'_>, _: &mut Around, _: &mut Report) -> Result<Then, Failure> {
     let name: Box<str> = call.text(0).unwrap_or_default().into();
     Ok(Then::wait(LIMIT, async move |mut cx| {
@@ -218,6 +248,19 @@ fn stop(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Fa
     }))
 }
 
+/// Stops a container if it runs.
+pub async fn halt(cx: &mut Cx, name: &str) {
+    cx.with(|around, _| {
+        let now = around.now();
+        // One that has ended meanwhile is fine, too.
+        let _ = around
+            .get_mut::<Containers>()
+            .find(name)
+            .and_then(|it| it.stop(now));
+    });
+    ended(cx, name).await;
+}
+
 /// Until no core runs the program any more, and the disk knows that none is to.
 pub async fn ended(cx: &mut Cx, name: &str) {
     while !cx.with(|around, _| around.get::<Containers>().has_ended(name)) {
@@ -228,14 +271,9 @@ pub async fn ended(cx: &mut Cx, name: &str) {
 }
 
 fn restart(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
-    let now = around.now();
-    let container = container(call, around)?;
-    let name = container.settings.name.clone();
-    if container.state.is_alive() {
-        container.stop(now)?;
-    }
+    let name = container(call, around)?.settings.name.clone();
     Ok(Then::wait(LIMIT, async move |mut cx| {
-        ended(&mut cx, &name).await;
+        halt(&mut cx, &name).await;
         begin(&mut cx, &name).await?;
         cx.say(format_args!("restarted {name}"));
         Ok(())
@@ -250,8 +288,9 @@ fn limit(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Th
     let container = container(call, around)?;
     let is_later = container.state.is_alive() && words.contains(&"--memory");
     let mut settings = container.settings.clone();
-    settings.change(words, &CHANGEABLE)?;
+    settings.change(words, CHANGEABLE)?;
     container.settings = settings;
+    container.apply_bandwidth();
     around.get_mut::<Containers>().memory.is_changed = true;
     if is_later {
         report
@@ -274,15 +313,24 @@ fn resume(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<T
 }
 
 fn remove(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
-    let name: Box<str> = call.text(0).unwrap_or_default().into();
-    let digest = container(call, around)?.settings.digest;
-    around.get_mut::<Containers>().remove(&name)?;
+    let name = container(call, around)?.settings.name.clone();
     Ok(Then::wait(LIMIT, async move |mut cx| {
-        sweep(&mut cx, digest).await;
-        remembered(&mut cx).await;
+        discard(&mut cx, &name).await?;
         cx.say(format_args!("removed {name}"));
         Ok(())
     }))
+}
+
+/// Removes a container that does not run, and its program if that has no name any more.
+pub async fn discard(cx: &mut Cx, name: &str) -> Result<(), Failure> {
+    let digest = cx.with(|around, _| {
+        let containers = around.get_mut::<Containers>();
+        let digest = containers.find(name)?.settings.digest;
+        containers.remove(name).map(|()| digest)
+    })?;
+    sweep(cx, digest).await;
+    remembered(cx).await;
+    Ok(())
 }
 
 fn container<'a>(

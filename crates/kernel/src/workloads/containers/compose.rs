@@ -4,12 +4,13 @@
 //! error, so nothing in a file is silently left out.
 
 use super::settings::Settings;
+use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
-const KNOWN: &str =
-    "image, command, ports, environment, volumes, restart, mem_limit, cpus and healthcheck";
+const KNOWN: &str = "image, command, ports, expose, connect, environment, volumes, secrets, pod, tenant, restart, \
+    mem_limit, cpus, disk_limit, bandwidth, healthcheck, startupProbe, livenessProbe and readinessProbe";
 
 #[derive(Default)]
 struct Service {
@@ -17,6 +18,46 @@ struct Service {
     image: String,
     options: Vec<String>,
     arguments: Vec<String>,
+    /// By their options.
+    probes: BTreeMap<&'static str, ProbeKeys>,
+}
+
+/// The keys of Compose's `healthcheck` or of a probe of Kubernetes, as the two halves of an option's value.
+#[derive(Default)]
+struct ProbeKeys {
+    question: String,
+    settings: String,
+}
+
+impl ProbeKeys {
+    fn set(&mut self, keys: &[&str], value: &str) -> Result<(), String> {
+        let (name, unit) = match keys {
+            ["test"] | ["httpGet", "path"] | ["exec", "command"] => {
+                self.question = match (keys, value) {
+                    _ if self.question.starts_with("exec:") => format!("{} {value}", self.question),
+                    (["test"], "CMD") => "exec:".into(),
+                    (["exec", _], _) => format!("exec:{value}"),
+                    _ => value.into(),
+                };
+                return Ok(());
+            }
+            ["tcpSocket", "port"] => {
+                self.question = "tcp".into();
+                ("port", "")
+            }
+            ["httpGet", "port"] => ("port", ""),
+            ["interval"] => ("period", ""),
+            ["periodSeconds"] => ("period", "s"),
+            ["timeout"] => ("timeout", ""),
+            ["timeoutSeconds"] => ("timeout", "s"),
+            ["start_period"] => ("delay", ""),
+            ["initialDelaySeconds"] => ("delay", "s"),
+            ["retries" | "failureThreshold"] => ("failures", ""),
+            _ => return Err(format!("unknown key \"{}\" of a probe", keys.join("."))),
+        };
+        self.settings += &format!(",{name}={value}{unit}");
+        Ok(())
+    }
 }
 
 /// A line without its comment.
@@ -92,6 +133,9 @@ pub fn parse(text: &str) -> Result<Vec<Settings>, String> {
             value.trim()
         };
         match path[..] {
+            ["services", name] if services.iter().any(|it| it.name == name) && !line.is_item => {
+                return Err(located("the file already has a service of that name"));
+            }
             ["services", name] if !line.is_item => services.push(Service {
                 name: name.into(),
                 ..Service::default()
@@ -106,6 +150,8 @@ pub fn parse(text: &str) -> Result<Vec<Settings>, String> {
             }
             // Other tools want them there.
             ["services" | "version" | "name" | "volumes", ..] => {}
+            ["secrets"] | ["secrets", _] | ["secrets", _, "external"] => {}
+            ["secrets", ..] => return Err(located("secrets are external; see containers secrets")),
             _ => return Err(located("unknown key; the file begins with services:")),
         }
     }
@@ -158,7 +204,17 @@ impl Service {
             ("environment", []) => "--env",
             ("volumes", []) => "--volume",
             ("mem_limit", []) => "--memory",
-            ("healthcheck", ["test"]) => "--health",
+            ("disk_limit", []) => "--disk",
+            ("bandwidth", []) => "--bandwidth",
+            ("expose", []) => "--expose",
+            ("connect", []) => "--connect",
+            ("secrets", []) => "--secret",
+            ("pod", []) => "--pod",
+            ("tenant", []) => "--tenant",
+            ("healthcheck", _) => return self.probe("--health").set(more, value),
+            ("startupProbe", _) => return self.probe("--startup").set(more, value),
+            ("livenessProbe", _) => return self.probe("--liveness").set(more, value),
+            ("readinessProbe", _) => return self.probe("--readiness").set(more, value),
             _ => {
                 let key = more.last().unwrap_or(&key);
                 return Err(format!("unknown key {key}; a service has {KNOWN}"));
@@ -167,12 +223,20 @@ impl Service {
         self.add(option, value.into())
     }
 
+    fn probe(&mut self, option: &'static str) -> &mut ProbeKeys {
+        self.probes.entry(option).or_default()
+    }
+
     fn add(&mut self, option: &str, value: String) -> Result<(), String> {
         self.options.extend([option.to_string(), value]);
         Ok(())
     }
 
-    fn settings(self) -> Result<Settings, String> {
+    fn settings(mut self) -> Result<Settings, String> {
+        for (option, keys) in self.probes {
+            self.options
+                .extend([option.into(), keys.question + &keys.settings]);
+        }
         let name = self.name;
         if self.image.is_empty() {
             return Err(format!("service {name}: image is missing"));
@@ -226,7 +290,7 @@ volumes:
             "--name",
             "web",
             "--port",
-            "8081",
+            "8081:80",
             "--port",
             "8082",
             "--env",
@@ -254,6 +318,41 @@ volumes:
         let once = &services[1];
         assert_eq!((&*once.image, once.restart), ("job.wasm", Restart::Never));
         assert_eq!(once.environment, ["B=2"]);
+    }
+
+    #[test]
+    fn probes_are_written_as_in_compose_or_kubernetes() {
+        let file = "
+services:
+  web:
+    image: a
+    expose: [80]
+    healthcheck:
+      test: [CMD, --check, all]
+      retries: 2
+    livenessProbe:
+      periodSeconds: 3
+      httpGet:
+        path: /live
+        port: 80
+    readinessProbe:
+      tcpSocket:
+        port: 80
+    startupProbe:
+      exec:
+        command: [a, b]
+";
+        let services = parse(file).expect("it is valid");
+        let words: Vec<&str> = services[0].probes.iter().map(|it| &*it.word).collect();
+        assert_eq!(
+            words,
+            [
+                "exec: --check all,failures=2",
+                "/live,period=3s,port=80",
+                "tcp,port=80",
+                "exec:a b"
+            ]
+        );
     }
 
     #[test]

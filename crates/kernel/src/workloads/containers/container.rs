@@ -3,15 +3,19 @@
 //! Invariant: while a core runs its program, nothing of it is here.
 
 use super::links::Links;
+use super::outgoing::Outgoing;
 use super::printed::Printed;
-use super::probe::Probe;
+use super::probe::{ProbeResult, Probes};
 use super::program::{Instance, Program, Trouble, Turn};
+use super::rights::Checked;
 use super::settings::{Restart, Settings};
 use crate::base::fixed::Text;
 use crate::base::time::{Duration, Instant};
 use crate::subsystem::{Answer, Reply};
+use crate::workloads::name::Name;
 use crate::workloads::wasi::Mount;
 use alloc::boxed::Box;
+use alloc::string::String;
 use alloc::vec::Vec;
 
 /// The first pause before a restart; each one that follows soon is twice as long.
@@ -24,6 +28,8 @@ const STEADY: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum State {
+    /// Was never started.
+    Created,
     /// Waits for its program, which is read from the disk.
     Starting,
     Running,
@@ -40,10 +46,11 @@ pub enum State {
 
 impl State {
     /// Those without a program that runs, or will.
-    pub const ENDED: [Self; 3] = [Self::Stopped, Self::Exited, Self::Failed];
+    pub const ENDED: [Self; 4] = [Self::Created, Self::Stopped, Self::Exited, Self::Failed];
 
     pub const fn name(self) -> &'static str {
         match self {
+            Self::Created => "created",
             Self::Starting => "starting",
             Self::Running => "running",
             Self::Paused => "paused",
@@ -57,7 +64,10 @@ impl State {
 
     /// Does it have a program that runs, or will?
     pub const fn is_alive(self) -> bool {
-        !matches!(self, Self::Stopped | Self::Exited | Self::Failed)
+        !matches!(
+            self,
+            Self::Created | Self::Stopped | Self::Exited | Self::Failed
+        )
     }
 }
 
@@ -106,14 +116,22 @@ pub struct Container {
     pub mounts: Vec<Mount>,
     /// Another program has one of them now.
     pub lacks_volume: bool,
-    pub probe: Probe,
+    /// Its own volumes and those of its pod, as they were at its start.
+    pub volumes: Vec<(Name, String)>,
+    pub probes: Probes,
+    /// The exec probe that waits for its end.
+    pub prober: Option<Reply<ProbeResult>>,
+    pub outgoing: Outgoing,
+    pub checked: Option<Checked>,
     /// Its ports are open.
     pub has_ports: bool,
     /// Who waits for it to run.
     pub starter: Option<Starter>,
     /// It has never run, and whoever wanted it to has heard why.
     pub is_discarded: bool,
-    has_run: bool,
+    pub has_run: bool,
+    /// It came from `run`, and is not kept if it cannot start.
+    pub is_on_trial: bool,
 }
 
 impl Container {
@@ -138,11 +156,16 @@ impl Container {
             reserved_bytes: 0,
             mounts: Vec::new(),
             lacks_volume: false,
-            probe: Probe::default(),
+            volumes: Vec::new(),
+            probes: Probes::default(),
+            prober: None,
+            outgoing: Outgoing::default(),
+            checked: None,
             has_ports: false,
             starter: None,
             is_discarded: false,
             has_run: false,
+            is_on_trial: false,
         }
     }
 
@@ -198,6 +221,8 @@ impl Container {
         self.memory_bytes = 0;
         self.due = None;
         self.starter = None;
+        self.probes.cancel();
+        (self.checked, self.is_on_trial) = (None, false);
         let is_wanted = match self.settings.restart {
             _ if self.state == State::Stopping => false,
             Restart::Never => false,
@@ -243,11 +268,13 @@ impl Container {
                 self.body = Body::Here(instance);
                 (self.state, self.started, self.due) = (State::Running, now, Some(now));
                 (self.has_run, self.lacks_volume) = (true, false);
-                self.probe = Probe::new(now);
+                self.probes = Probes::new(now, &self.settings.probes);
+                self.outgoing = Outgoing::default();
+                self.apply_bandwidth();
                 Ok(())
             }
             Err(trouble) => {
-                if starter.is_some() && !self.has_run {
+                if self.is_on_trial {
                     self.is_discarded = true;
                     self.settings.restart = Restart::Never;
                 }
@@ -260,13 +287,11 @@ impl Container {
         }
     }
 
-    /// Ends a program that does not answer.
-    pub fn maybe_end_unwell(&mut self, now: Instant) {
-        let is_here = self.state == State::Running && matches!(self.body, Body::Here(_));
-        if is_here && self.settings.health.is_some() && self.probe.has_failed(now) {
-            let why = format_args!("failed its health checks");
-            self.end(now, State::Failed, why);
-        }
+    pub fn apply_bandwidth(&mut self) {
+        let settings = &self.settings;
+        self.links
+            .meter
+            .set(settings.tenant, settings.network_bytes_per_s);
     }
 
     pub fn stop(&mut self, now: Instant) -> Result<(), &'static str> {
@@ -286,6 +311,7 @@ impl Container {
             State::Running => self.state = State::Paused,
             _ => return Err("the container is not running"),
         }
+        self.probes.cancel();
         Ok(())
     }
 
@@ -316,14 +342,27 @@ impl Container {
     }
 
     pub fn next_deadline(&self) -> Option<Instant> {
+        // Pipes are served in the next tick, and so is what an ended program has left.
+        if self.links.has_piped
+            || (matches!(self.body, Body::Here(_))
+                && !matches!(self.state, State::Running | State::Paused))
+        {
+            return Some(Instant::ZERO);
+        }
         match (self.state, &self.body) {
             (_, Body::Away(answer)) => answer.has_come().then_some(Instant::ZERO),
             _ if self.lacks_volume => None,
             (State::Starting, _) => self.due.filter(|_| self.program.is_some()),
-            (State::Running, _) if self.settings.health.is_some() => {
-                self.due.into_iter().chain(self.probe.next_deadline()).min()
+            (State::Running, _) => {
+                let deadlines = [
+                    self.due,
+                    self.probes.next_deadline(),
+                    self.outgoing.next_deadline(),
+                    self.links.meter.held_until,
+                ];
+                deadlines.into_iter().flatten().min()
             }
-            (State::Running | State::Restarting, _) => self.due,
+            (State::Restarting, _) => self.due,
             _ => None,
         }
     }

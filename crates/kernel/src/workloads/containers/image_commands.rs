@@ -1,22 +1,19 @@
-//! `containers images` and `pull`: programs on the disk, by their names.
+//! `containers images`: programs on the disk, by their names.
 
 use super::Containers;
-use super::images::{FOLDER, Image, ImageName, parse_name, path_of, stem};
+use super::images::{FOLDER, Image, ImageName, parse_name, path_of};
 use super::loader::{CHECK, PROGRAM_BYTES_MAX};
 use super::program::Program;
-use crate::base::capability::Capability;
 use crate::base::digest::{Digest, Hex, sha256};
 use crate::base::job::Order;
 use crate::base::report::{Report, Value};
+use crate::base::subject::Subject;
 use crate::base::time::Duration;
-use crate::net::http::Url;
-use crate::outbound::commands::{get, may_use};
-use crate::outbound::{FETCH_LIMIT, report};
+use crate::security::Security;
+use crate::security::policy::{Object, Verb};
 use crate::storage::commands::files;
 use crate::storage::files::Act;
 use crate::subsystem::*;
-use alloc::boxed::Box;
-use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
@@ -26,6 +23,14 @@ pub const LIMIT: Duration = Duration::from_secs(60);
 const SHOWN_BYTES: usize = 6;
 const SMALL_BYTES: usize = 64 << 10;
 const IMAGE: Argument = required("IMAGE", Word::Text);
+/// The number of the HTTP request that has brought a file.
+pub const REQUEST: Argument = required(
+    "REQUEST",
+    Word::Number {
+        least: 0,
+        most: 1_000,
+    },
+);
 
 pub const ROWS: Rows = &[more(
     "containers",
@@ -33,9 +38,7 @@ pub const ROWS: Rows = &[more(
         "images" [] "list images", LOOK, look(list);
         "images remove" [IMAGE] "remove an image that no container uses", ADMINISTER_TO_FILE, change(remove);
         "images prune" [] "remove all images that no container uses", ADMINISTER_TO_FILE, change(prune);
-        "pull" [required("SOURCE", Word::File), optional("IMAGE", Word::Text)]
-            "store a program from a URL or a file as an image", ADMINISTER_FROM_FILE, change(pull);
-        "receive" [IMAGE, required("REQUEST", Word::Number { least: 0, most: 1_000 })]
+        "receive" [IMAGE, REQUEST]
             "store a program that a client uploads as an image", ADMINISTER_TO_FILE, change(receive);
     },
 )];
@@ -55,7 +58,7 @@ fn list(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failur
 }
 
 /// The name as it is kept.
-fn name_of(word: &str) -> Result<ImageName, Failure> {
+pub fn name_of(word: &str) -> Result<ImageName, Failure> {
     parse_name(word).ok_or_else(|| {
         let word = shown(word);
         Failure::malformed(format_args!(
@@ -123,45 +126,6 @@ pub async fn remembered(cx: &mut Cx) {
         .await;
 }
 
-fn pull(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
-    let source: Box<str> = call.text(0).unwrap_or_default().into();
-    let name = name_of(call.text(1).unwrap_or_else(|| stem(&source)))?;
-    let url = match source.contains("://") {
-        false => None,
-        true => {
-            let refusal = "fetching an image needs NET, which you may not use; see cap list";
-            may_use(Capability::Net, call.subject, around).ok_or(refusal)?;
-            let refused = |reason| Failure::malformed(format_args!("\"{source}\": {reason}"));
-            Some(Url::parse(&source).map_err(refused)?)
-        }
-    };
-    Ok(Then::wait(FETCH_LIMIT, async move |mut cx| {
-        let bytes = match url {
-            None => read(&mut cx, &source).await?,
-            Some(url) => match fetch(&mut cx, url, &name).await? {
-                Some(bytes) => bytes,
-                None => return Ok(()),
-            },
-        };
-        told(&mut cx, name, bytes).await
-    }))
-}
-
-/// A program from a server; `None` if the answer says why there is none.
-async fn fetch(cx: &mut Cx, url: Url, name: &ImageName) -> Result<Option<Vec<u8>>, Failure> {
-    let _ = files::perform(cx, FOLDER, Act::MakeDirectory).await;
-    let part = format!("{FOLDER}/{}.part", name.replace(['/', ':'], "-"));
-    let wish = files::wish(&part, Act::Receive)?;
-    let fetched = get(cx, url, Some(wish)).await?;
-    if !matches!(fetched.result(), Some(Ok(_))) {
-        cx.show(|out| report::fetch(&fetched, out));
-        return Ok(None);
-    }
-    let bytes = read(cx, &part).await;
-    let _ = files::perform(cx, &part, Act::Remove).await;
-    bytes.map(Some)
-}
-
 /// Reads a program, if there is memory to check it.
 pub async fn read(cx: &mut Cx, path: &str) -> Result<Vec<u8>, Failure> {
     // Checking it takes some times its size, which is there for a small one in any case.
@@ -170,35 +134,62 @@ pub async fn read(cx: &mut Cx, path: &str) -> Result<Vec<u8>, Failure> {
     files::read_whole(cx, path, most).await
 }
 
+impl Containers {
+    /// Would the gate allow `containers receive`? Nothing is counted or recorded.
+    pub fn may_receive(around: &Around, subject: Subject) -> bool {
+        let (policy, command) = (
+            &around.get::<Security>().policy,
+            Object::command("containers.receive"),
+        );
+        let held = around.handlers.grants().held(subject);
+        ADMINISTER_TO_FILE.needs().without(held).is_empty()
+            && policy
+                .check(subject, Verb::Administer, &command)
+                .is_allowed()
+    }
+}
+
 fn receive(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
     let name = name_of(call.text(0).unwrap_or_default())?;
-    let uploads = &mut around.get_mut::<Containers>().uploads;
-    let index = uploads
-        .iter()
-        .position(|(request, _)| Some(*request as u64) == call.number(1));
-    let index = index
+    let bytes = take_upload(call, around)
         .ok_or("no program came with the request; use curl -T FILE http://NODE/images/NAME")?;
-    let (_, bytes) = uploads.swap_remove(index);
     Ok(Then::wait(LIMIT, async move |mut cx| {
-        told(&mut cx, name, bytes).await
+        let image = keep(&mut cx, name, bytes, None).await?;
+        tell(&mut cx, &image).await;
+        Ok(())
     }))
 }
 
-async fn told(cx: &mut Cx, name: ImageName, bytes: Vec<u8>) -> Result<(), Failure> {
-    let image = keep(cx, name, bytes).await?;
+/// The file of the request that a command names second.
+pub fn take_upload(call: &Call<'_>, around: &mut Around) -> Option<Vec<u8>> {
+    let uploads = &mut around.get_mut::<Containers>().uploads;
+    let request = call.number(1)? as usize;
+    let index = uploads.iter().position(|it| it.0 == request)?;
+    Some(uploads.swap_remove(index).1)
+}
+
+pub async fn tell(cx: &mut Cx, image: &Image) {
     remembered(cx).await;
     let digest = Hex(&image.digest);
     cx.say(format_args!("stored {} with sha256 {digest}", image.name));
-    Ok(())
 }
 
 /// Checks a program, and keeps it on the disk under a name.
-pub async fn keep(cx: &mut Cx, name: ImageName, bytes: Vec<u8>) -> Result<Image, Failure> {
+pub async fn keep(
+    cx: &mut Cx,
+    name: ImageName,
+    bytes: Vec<u8>,
+    expected: Option<Digest>,
+) -> Result<Image, Failure> {
     let size = bytes.len() as u64;
     let checked = cx.with(|around, _| {
         around.start_job(Order::usual(CHECK), move || -> Result<_, String> {
+            let digest = sha256(&[&bytes]);
+            if expected.is_some_and(|expected| expected != digest) {
+                return Err("the program does not match its digest".into());
+            }
             Program::check(&bytes)?;
-            Ok((sha256(&[&bytes]), bytes))
+            Ok((digest, bytes))
         })
     })?;
     let checked = checked.await?;

@@ -1,4 +1,4 @@
-//! What the disk keeps of images and containers, for the next boot.
+//! What the disk keeps of images, secrets and containers, for the next boot.
 //!
 //! All of it is one text. When something has changed, the text goes to the log in parts; the newest one that is there
 //! whole counts.
@@ -75,9 +75,10 @@ impl Containers {
             let memory = &mut self.memory;
             let log = storage.step_log(&LOG, now, &mut |_, record| memory.learn(record));
             let Some(log) = log else {
-                // The next disk has its own images; what runs goes on.
+                // The next disk has its own images and secrets; what runs goes on.
                 if core::mem::take(&mut self.memory.is_known) {
                     self.images = Images::default();
+                    self.secrets.0.clear();
                     self.memory.is_changed = !self.all.is_empty();
                 }
                 return;
@@ -126,7 +127,10 @@ impl Containers {
             let Image { name, digest, size } = image;
             text += &format!("image\n{name}\n{}\n{size}{ENTRY_END}", Hex(digest));
         }
-        for container in &self.all {
+        for (name, value) in &self.secrets.0 {
+            text += &format!("secret\n{name}\n{}{ENTRY_END}", Hex(value));
+        }
+        for container in self.all.iter().filter(|it| it.settings.beside.is_none()) {
             let (settings, state) = (&container.settings, container.state.name());
             let ending = container.ending.replace([WORD_END, ENTRY_END], " ");
             let digest = Hex(&settings.digest);
@@ -150,6 +154,12 @@ impl Containers {
                         let name = Text::cut_from(name);
                         // There was room for it when it was written.
                         let _ = self.images.set(Image { name, digest, size });
+                    }
+                }
+                ["secret", name, digits] => {
+                    let mut value = alloc::vec![0; digits.len() / 2];
+                    if digits.is_empty() || parse_hex(digits, &mut value).is_some() {
+                        self.secrets.0.insert(name.into(), value);
                     }
                 }
                 ["container", state, ending, image, digest, ref words @ ..] => {

@@ -11,18 +11,28 @@ mod compiler;
 mod compose;
 mod container;
 mod file_work;
-mod follow;
 mod image_commands;
 mod images;
 mod interpreted;
 mod links;
 mod loader;
+mod logs;
 mod memory;
+mod meter;
 #[cfg(target_os = "none")]
 mod native;
+mod outgoing;
+mod pipe;
+mod pods;
 pub mod printed;
 mod probe;
+mod probe_settings;
+mod probing;
 pub mod program;
+mod pull;
+mod registry;
+mod rights;
+mod secrets;
 mod sections;
 mod service_commands;
 mod settings;
@@ -32,11 +42,15 @@ mod turn;
 mod volume;
 mod volumes;
 
-use self::container::{Container, Starter};
+pub use self::registry::MANIFEST;
+pub use self::secrets::SECRET_BYTES_MAX;
+
+use self::container::{Container, Starter, State};
 use self::images::Images;
 use self::loader::{Loader, PROGRAM_BYTES_MAX};
 use self::memory::{KEPT_BYTES_MAX, LOG, Memory};
 use self::program::Program;
+use self::secrets::Secrets;
 use self::settings::Settings;
 use self::volumes::Volumes;
 use crate::base::digest::Digest;
@@ -44,6 +58,7 @@ use crate::base::time::Instant;
 use crate::net::stream::ServicePorts;
 use crate::subsystem::{Around, Call, Entry, Failure};
 use alloc::boxed::Box;
+use alloc::string::String;
 use alloc::vec::Vec;
 
 limits! {
@@ -54,11 +69,14 @@ limits! {
 pub const ENTRY: Entry = Entry {
     commands: &[
         commands::ROWS,
-        follow::ROWS,
+        logs::ROWS,
         image_commands::ROWS,
+        pull::ROWS,
         service_commands::ROWS,
+        pods::ROWS,
+        secrets::ROWS,
     ],
-    limits: &[OWN, images::OWN, volumes::OWN],
+    limits: &[OWN, images::OWN, volumes::OWN, pods::OWN, secrets::OWN],
     logs: &[LOG],
     ..Entry::of(|around| Box::new(Containers::new(around)))
 };
@@ -79,6 +97,10 @@ counters! {
         failed,
         /// Slices of programs that cores have run.
         slices,
+        /// Attempts of probes that failed.
+        probes_failed,
+        /// Outgoing connections that were not allowed.
+        connections_denied,
         /// Containers refused because a limit was reached.
         refused,
     }
@@ -87,8 +109,11 @@ counters! {
 pub struct Containers {
     all: Vec<Container>,
     images: Images,
-    /// Programs that came by HTTP and have no name yet, with the number of their request.
+    secrets: Secrets,
+    /// Programs and secrets that came by HTTP and have no name yet, with the number of their request.
     pub uploads: Vec<(usize, Vec<u8>)>,
+    /// Answers of `containers serve` with their paths, until the web server takes them in the same tick.
+    pub served: Vec<(String, Vec<u8>)>,
     volumes: Volumes,
     loader: Option<Loader>,
     memory: Memory,
@@ -109,7 +134,9 @@ impl Containers {
         Self {
             all: Vec::new(),
             images: Images::default(),
+            secrets: Secrets::default(),
             uploads: Vec::new(),
+            served: Vec::new(),
             volumes: Volumes::new((around.memory().heap_bytes / HEAP_OVER_VOLUME) as usize),
             loader: None,
             memory: Memory::default(),
@@ -133,8 +160,13 @@ impl Containers {
     const NO_IMAGE: &str = "no image has that name; see containers images";
     const UNKNOWN: &str = "no container has that name; see containers list";
 
+    /// All but the exec probes that run now.
+    fn listed(&self) -> impl Iterator<Item = &Container> {
+        self.all.iter().filter(|it| it.prober.is_none())
+    }
+
     fn find(&mut self, name: &str) -> Result<&mut Container, &'static str> {
-        let mut all = self.all.iter_mut();
+        let mut all = self.all.iter_mut().filter(|it| it.prober.is_none());
         let found = all.find(|container| container.settings.name.as_str() == name);
         found.ok_or(Self::UNKNOWN)
     }
@@ -142,8 +174,7 @@ impl Containers {
     /// The container that a command names first.
     fn seen(&self, call: &Call<'_>) -> Result<&Container, &'static str> {
         let name = call.text(0).unwrap_or_default();
-        let mut all = self.all.iter();
-        let found = all.find(|it| it.settings.name == *name);
+        let found = self.listed().find(|it| it.settings.name == *name);
         found.ok_or(Self::UNKNOWN)
     }
 
@@ -181,21 +212,31 @@ impl Containers {
         }
     }
 
-    /// Adds a container, which starts at once.
-    fn add(&mut self, now: Instant, settings: Settings, starter: Starter) -> Result<(), Failure> {
+    /// Adds a container, which starts at once if somebody waits for that.
+    fn add(
+        &mut self,
+        now: Instant,
+        settings: Settings,
+        starter: Option<Starter>,
+    ) -> Result<(), Failure> {
         self.check_name(&settings)?;
-        if self.all.len() >= CONTAINERS_MAX {
+        self.check_pod(&settings)
+            .inspect_err(|_| self.counters.refused += 1)?;
+        if self.listed().count() >= CONTAINERS_MAX {
             self.too_many += 1;
             return Err("too many containers; remove one".into());
         }
         let mut container = Container::new(settings, now);
-        container.starter = Some(starter);
+        if starter.is_none() {
+            container.state = State::Created;
+        }
+        (container.is_on_trial, container.starter) = (starter.is_some(), starter);
         self.all.push(container);
         if self.kept_text().len() > KEPT_BYTES_MAX {
             self.all.pop();
             return Err("the disk keeps 64 KiB of settings of containers, and these are too many; remove a container, or use fewer --env".into());
         }
-        self.high_water = self.high_water.max(self.all.len());
+        self.high_water = self.high_water.max(self.listed().count());
         self.memory.is_changed = true;
         Ok(())
     }
@@ -212,10 +253,7 @@ impl Containers {
 
     /// Those that run a program of that digest, or would.
     fn users(&self, digest: Digest) -> impl Iterator<Item = &str> {
-        let users = self
-            .all
-            .iter()
-            .filter(move |it| it.settings.digest == digest);
+        let users = self.listed().filter(move |it| it.settings.digest == digest);
         users.map(|it| it.settings.name.as_str())
     }
 }

@@ -48,6 +48,14 @@ impl Printed {
         new
     }
 
+    /// How many bytes were printed before the last lines.
+    pub fn start_of_last(&self, lines: usize) -> u64 {
+        let backwards = self.bytes.iter().rev().enumerate();
+        let mut ends = backwards.filter(|(back, byte)| *back == 0 || **byte == b'\n');
+        ends.nth(lines)
+            .map_or(0, |(back, _)| self.total - back as u64)
+    }
+
     /// The last lines. What is no text is shown as signs that say so.
     pub fn visit_lines(&self, count: usize, mut visit: impl FnMut(&str)) {
         let is_cut = self.total > self.bytes.len() as u64;

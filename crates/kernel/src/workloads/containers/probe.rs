@@ -1,78 +1,143 @@
-//! Asks a program whether it is well, by a connection that no network sees.
+//! Probes: ask a program whether it has started, is alive, and is ready.
 //!
-//! Invariant: one question at a time; its connection is given back when the program has closed it, too.
+//! Invariant: a probe has one attempt at a time, and each attempt has a verdict by its timeout.
 
+use super::pipe::Pipe;
+use super::probe_settings::{ProbeKind, ProbeSettings, Question};
 use crate::base::time::{Duration, Instant};
-use crate::workloads::wasi::Connections;
+use crate::subsystem::Answer;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-const INTERVAL: Duration = Duration::from_secs(10);
-/// Until a program has answered for the first time it is asked more often, and has so long.
-const INTERVAL_FIRST: Duration = Duration::from_secs(1);
+/// Until `--health` has passed for the first time it asks more often, and the program has so long.
+const PERIOD_FIRST: Duration = Duration::from_secs(1);
 const START: Duration = Duration::from_secs(60);
-/// In which an answer has to begin.
-const WITHIN: Duration = Duration::from_secs(5);
-/// One behind the other; then the program is ended.
-const FAILURES_MAX: u32 = 3;
 /// As far as the status of `HTTP/1.1 200`.
 const ANSWER_BYTES: usize = 12;
 
-/// What is asked.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Question {
-    /// Does it take a connection?
-    Tcp,
-    /// Does it answer for this path with a status of success?
-    Http(String),
+pub enum ProbeResult {
+    Passed,
+    Failed(String),
+    /// The node could not ask, which is not the program's fault.
+    Skipped(String),
 }
 
-impl Question {
-    pub fn parse(word: &str) -> Option<Self> {
-        let is_path = word.starts_with('/') && !word.contains(char::is_whitespace);
-        match word {
-            "tcp" => Some(Self::Tcp),
-            path => is_path.then(|| Self::Http(path.into())),
-        }
-    }
-
-    pub fn word(&self) -> &str {
-        match self {
-            Self::Tcp => "tcp",
-            Self::Http(path) => path,
-        }
-    }
+pub enum Attempt {
+    /// With the beginning of the answer.
+    Connection(Pipe, Vec<u8>),
+    Program(Answer<ProbeResult>),
 }
+
+/// Begins an attempt; `None` if the program takes no more connections.
+pub type Begin<'a> = dyn FnMut(&ProbeSettings) -> Option<Attempt> + 'a;
 
 #[derive(Default)]
+pub struct Probes(pub Vec<Probe>);
+
 pub struct Probe {
-    asked: Option<Asked>,
-    /// Of the last answer.
-    pub answered: Option<Instant>,
-    pub failures: u32,
-    next_at: Instant,
+    pub settings: ProbeSettings,
+    attempt: Option<Attempt>,
+    /// An answer is read to its end, so that the program gets no write error.
+    draining: Option<Pipe>,
+    /// When the attempt times out, or the next one begins.
+    due: Instant,
     began: Instant,
+    /// When it last passed.
+    pub answered: Option<Instant>,
+    /// In a row.
+    pub failures: u32,
+    pub error: String,
 }
 
-struct Asked {
-    place: usize,
-    until: Instant,
-    answer: Vec<u8>,
-    is_over: bool,
+impl Probes {
+    /// For a program that begins now.
+    pub fn new(now: Instant, settings: &[ProbeSettings]) -> Self {
+        let probe = |settings: &ProbeSettings| Probe {
+            settings: settings.clone(),
+            attempt: None,
+            draining: None,
+            due: now + settings.delay,
+            began: now + settings.delay,
+            answered: None,
+            failures: 0,
+            error: String::new(),
+        };
+        Self(settings.iter().map(probe).collect())
+    }
+
+    fn is_starting(&self) -> bool {
+        self.0
+            .iter()
+            .any(|it| it.is_startup() && it.answered.is_none())
+    }
+
+    /// May the program get new clients?
+    pub fn is_ready(&self) -> bool {
+        let mut others = self
+            .0
+            .iter()
+            .filter(|it| it.settings.kind != ProbeKind::Liveness);
+        others.all(|it| it.answered.is_some() && it.failures < it.settings.failures)
+    }
+
+    /// The probe because of which the program should be ended.
+    pub fn fatal(&self, now: Instant) -> Option<&Probe> {
+        let mut failed = self
+            .0
+            .iter()
+            .filter(|it| it.failures >= it.settings.failures);
+        failed.find(|it| match it.settings.kind {
+            ProbeKind::Startup | ProbeKind::Liveness => true,
+            ProbeKind::Readiness => false,
+            ProbeKind::Health => it.answered.is_some() || now.since(it.began) >= START,
+        })
+    }
+
+    /// Drops the attempts: the program has ended or is paused.
+    pub fn cancel(&mut self) {
+        for probe in &mut self.0 {
+            (probe.attempt, probe.draining) = (None, None);
+        }
+    }
+
+    /// Says how many attempts have failed.
+    pub fn step(&mut self, now: Instant, begin: &mut Begin<'_>) -> u64 {
+        let (is_starting, mut failed) = (self.is_starting(), 0);
+        for probe in &mut self.0 {
+            probe.draining.take_if(|pipe| {
+                pipe.read(<[u8]>::len);
+                pipe.is_ended() || now >= probe.due
+            });
+            if probe.is_startup() == is_starting
+                && let Some(result) = probe.step(now, begin)
+            {
+                failed += u64::from(matches!(result, ProbeResult::Failed(_)));
+                probe.on_result(now, result);
+            }
+        }
+        failed
+    }
+
+    pub fn next_deadline(&self) -> Option<Instant> {
+        let active = self
+            .0
+            .iter()
+            .filter(|it| it.is_startup() == self.is_starting());
+        let deadlines = active.map(|it| match &it.attempt {
+            Some(Attempt::Program(answer)) if answer.has_come() => Instant::ZERO,
+            _ => it.due,
+        });
+        deadlines.min()
+    }
 }
 
 impl Probe {
-    /// For a program that begins now.
-    pub fn new(now: Instant) -> Self {
-        Self {
-            next_at: now,
-            began: now,
-            ..Self::default()
-        }
+    fn is_startup(&self) -> bool {
+        self.settings.kind == ProbeKind::Startup
     }
 
-    pub fn state(&self) -> &'static str {
+    pub const fn state(&self) -> &'static str {
         match (self.answered, self.failures) {
             (None, _) => "starting",
             (Some(_), 0) => "healthy",
@@ -80,96 +145,75 @@ impl Probe {
         }
     }
 
-    /// Should the program be ended?
-    pub fn has_failed(&self, now: Instant) -> bool {
-        match self.answered {
-            Some(_) => self.failures >= FAILURES_MAX,
-            None => self.failures >= FAILURES_MAX && now.since(self.began) >= START,
+    fn step(&mut self, now: Instant, begin: &mut Begin<'_>) -> Option<ProbeResult> {
+        let question = &self.settings.question;
+        if let Some(attempt) = &mut self.attempt {
+            let late = || (now >= self.due).then(|| ProbeResult::Failed("timed out".into()));
+            return attempt.result(question).or_else(late);
         }
+        if now < self.due {
+            return None;
+        }
+        let Some(attempt) = begin(&self.settings) else {
+            return Some(ProbeResult::Failed("connection refused".into()));
+        };
+        if let (Attempt::Connection(pipe, _), Question::Http(path)) = (&attempt, question) {
+            pipe.write(format!("GET {path} HTTP/1.0\r\nHost: localhost\r\n\r\n").as_bytes());
+        }
+        (self.attempt, self.due) = (Some(attempt), now + self.settings.timeout);
+        None
     }
 
-    /// Says whether there is something new for the program.
-    pub fn step(
-        &mut self,
-        now: Instant,
-        question: &Question,
-        connections: &mut Connections,
-    ) -> bool {
-        let Some(asked) = &mut self.asked else {
-            return now >= self.next_at && self.ask(now, question, connections);
+    fn on_result(&mut self, now: Instant, result: ProbeResult) {
+        if let Some(Attempt::Connection(pipe, _)) = self.attempt.take() {
+            pipe.finish();
+            self.draining = Some(pipe);
+        }
+        match result {
+            ProbeResult::Passed => {
+                (self.answered, self.failures, self.error) = (Some(now), 0, String::new())
+            }
+            ProbeResult::Failed(why) => {
+                (self.failures, self.error) = (self.failures.saturating_add(1), why)
+            }
+            ProbeResult::Skipped(why) => self.error = why,
+        }
+        let period = match (self.settings.kind, self.answered) {
+            (ProbeKind::Health, None) => PERIOD_FIRST,
+            _ => self.settings.period,
         };
-        let is_taken = !connections.waiting[0].contains(&asked.place);
-        let Ok(connection) = connections.get(asked.place) else {
-            self.asked = None;
-            return false;
-        };
-        while !connection.sent.is_empty() {
-            let oldest = connection.sent.oldest();
-            let count = oldest.len();
-            let missing = ANSWER_BYTES.saturating_sub(asked.answer.len());
-            asked
-                .answer
-                .extend_from_slice(&oldest[..count.min(missing)]);
-            connection.sent.skip(count);
-        }
-        let is_well = match question {
-            Question::Tcp => is_taken.then_some(true),
-            Question::Http(_) if asked.answer.len() < ANSWER_BYTES => None,
-            Question::Http(_) => Some(matches!(asked.answer[9], b'2' | b'3')),
-        };
-        let is_late = now >= asked.until || connection.is_closed;
-        let (is_closed, is_over) = (connection.is_closed, asked.is_over);
-        let verdict = is_well.or(is_late.then_some(false)).filter(|_| !is_over);
-        if verdict.is_some() {
-            // Nobody reads on; the program finds out when it does.
-            (connection.is_ended, connection.is_broken, asked.is_over) = (true, true, true);
-        }
-        if is_closed {
-            connections.remove(asked.place);
-            self.asked = None;
-        }
-        if let Some(is_well) = verdict {
-            self.on_verdict(now, is_well);
-        }
-        verdict.is_some()
+        self.due = now + period;
     }
+}
 
-    fn ask(&mut self, now: Instant, question: &Question, connections: &mut Connections) -> bool {
-        self.next_at = now + INTERVAL_FIRST;
-        // With all places taken, the program has enough to do to be alive.
-        let Some(place) = connections.open(0) else {
-            return false;
+impl Attempt {
+    fn result(&mut self, question: &Question) -> Option<ProbeResult> {
+        let (pipe, answer) = match self {
+            Self::Program(answer) => {
+                let cancelled = |_| ProbeResult::Skipped("cancelled".into());
+                return Some(answer.take()?.unwrap_or_else(cancelled));
+            }
+            Self::Connection(pipe, answer) => (pipe, answer),
         };
-        if let (Question::Http(path), Ok(connection)) = (question, connections.get(place)) {
-            let request = format!("GET {path} HTTP/1.0\r\nHost: localhost\r\n\r\n");
-            connection.received.push_some(request.as_bytes());
+        if *question == Question::Tcp {
+            return pipe.is_accepted().then_some(ProbeResult::Passed);
         }
-        self.asked = Some(Asked {
-            place,
-            until: now + WITHIN,
-            answer: Vec::new(),
-            is_over: false,
+        pipe.read(|bytes| {
+            answer.extend(bytes.iter().take(ANSWER_BYTES - answer.len()));
+            bytes.len()
         });
-        true
-    }
-
-    fn on_verdict(&mut self, now: Instant, is_well: bool) {
-        match is_well {
-            true => (self.answered, self.failures) = (Some(now), 0),
-            false => self.failures += 1,
+        if answer.len() < ANSWER_BYTES && !pipe.is_ended() {
+            return None;
         }
-        let interval = match self.answered {
-            Some(_) => INTERVAL,
-            None => INTERVAL_FIRST,
-        };
-        self.next_at = now + interval;
-    }
-
-    pub fn next_deadline(&self) -> Option<Instant> {
-        match &self.asked {
-            Some(asked) => (!asked.is_over).then_some(asked.until),
-            None => Some(self.next_at),
-        }
+        let text = str::from_utf8(answer)
+            .ok()
+            .filter(|it| it.starts_with("HTTP/"));
+        let status = text.and_then(|it| it.split_once(' ')?.1.parse::<u16>().ok());
+        Some(match status {
+            Some(200..400) => ProbeResult::Passed,
+            Some(status) => ProbeResult::Failed(format!("status {status}")),
+            None => ProbeResult::Failed("no HTTP answer".into()),
+        })
     }
 }
 
@@ -181,39 +225,41 @@ mod tests {
         Instant::ZERO + Duration::from_secs(seconds)
     }
 
-    /// Plays a program that answers, or does not, until the time is over.
-    fn live(probe: &mut Probe, seconds: core::ops::Range<u64>, answer: &[u8]) {
-        let question = Question::parse("/well").expect("a path");
-        let mut connections = Connections::new(1);
+    fn probes(option: &str) -> Probes {
+        Probes::new(at(0), ProbeSettings::parse(option, "/well").as_slice())
+    }
+
+    /// Plays a program that gives this answer until the time is over.
+    fn live(probes: &mut Probes, seconds: core::ops::Range<u64>, answer: &[u8]) {
         for now in seconds.map(at) {
-            probe.step(now, &question, &mut connections);
-            let Some(place) = connections.waiting[0].pop_front() else {
-                continue;
-            };
-            let connection = connections.get(place).expect("a connection");
-            assert!(connection.received.oldest().starts_with(b"GET /well "));
-            connection.sent.push_some(answer);
-            connection.is_closed = !answer.is_empty();
-            probe.step(now, &question, &mut connections);
+            probes.step(now, &mut |_| {
+                let (near, far) = Pipe::pair();
+                far.write(answer);
+                Some(Attempt::Connection(near, Vec::new()))
+            });
         }
-        assert!(connections.has_room());
     }
 
     #[test]
-    fn a_program_that_answers_is_well_until_it_stops_to() {
-        let mut probe = Probe::new(at(0));
-        assert_eq!(probe.state(), "starting");
-        live(&mut probe, 0..40, b"HTTP/1.0 200 OK\r\n\r\n");
-        assert_eq!((probe.state(), probe.failures), ("healthy", 0));
-        live(&mut probe, 40..90, b"HTTP/1.0 500 Oh\r\n\r\n");
-        assert!(probe.has_failed(at(90)) && probe.state() == "failing");
+    fn readiness_comes_and_goes_and_ends_nobody() {
+        let mut probes = probes("--readiness");
+        assert!(!probes.is_ready());
+        live(&mut probes, 0..40, b"HTTP/1.0 200 OK\r\n\r\n");
+        assert!(probes.is_ready());
+        live(&mut probes, 40..90, b"nonsense 200");
+        assert!(!probes.is_ready() && probes.fatal(at(90)).is_none());
+        live(&mut probes, 90..110, b"HTTP/1.0 302 Found\r\n\r\n");
+        assert!(probes.is_ready());
     }
 
     #[test]
     fn a_program_has_time_to_start() {
-        let mut probe = Probe::new(at(0));
-        live(&mut probe, 0..50, b"HTTP/1.0 503 No\r\n\r\n");
-        assert!(probe.failures >= FAILURES_MAX && !probe.has_failed(at(50)));
-        assert!(probe.has_failed(at(60)));
+        let mut probes = probes("--health");
+        live(&mut probes, 0..50, b"HTTP/1.0 503 No\r\n\r\n");
+        assert!(probes.fatal(at(50)).is_none());
+        assert_eq!(
+            probes.fatal(at(60)).map(|it| &*it.error),
+            Some("status 503")
+        );
     }
 }

@@ -1,7 +1,7 @@
 //! `containers apply`, `health` and `exec`: services and programs beside them.
 
 use super::Containers;
-use super::commands::{begin, create, ended, resolve};
+use super::commands::{begin, create, discard, ended, halt, resolve};
 use super::compose;
 use super::container::State;
 use super::image_commands::{LIMIT, remembered};
@@ -13,6 +13,7 @@ use crate::subsystem::*;
 use crate::workloads::name::Name;
 use alloc::boxed::Box;
 use alloc::string::String;
+use alloc::vec::Vec;
 
 /// More services than a node runs fit into it.
 const FILE_BYTES_MAX: usize = 64 << 10;
@@ -21,8 +22,8 @@ pub const ROWS: Rows = &[more(
     "containers",
     actions! {
         "apply" [required("FILE", Word::File)]
-            "run the services that a Compose file describes", ADMINISTER_FROM_FILE, change(apply);
-        "health" [] "show how containers answer their health checks", LOOK, look(health);
+            "run the services that a Compose file describes, and remove those that it no longer has", ADMINISTER_FROM_FILE, change(apply);
+        "health" [] "show how containers answer their probes", LOOK, look(health);
         "exec" [required("NAME", Word::Text), any_number_of("ARGUMENT", Word::Text)]
             "run a container's program once more beside it, with other arguments", ADMINISTER, change(exec);
     },
@@ -30,78 +31,123 @@ pub const ROWS: Rows = &[more(
 
 fn apply(call: &Call<'_>, _: &mut Around, _: &mut Report) -> Result<Then, Failure> {
     let path: Box<str> = call.text(0).unwrap_or_default().into();
+    let subject = call.subject;
     Ok(Then::wait(LIMIT, async move |mut cx| {
         let bytes = files::read_whole(&mut cx, &path, FILE_BYTES_MAX).await?;
         let about = |why: &str| Failure::new(format_args!("{path}: {why}"));
         let text = String::from_utf8(bytes).map_err(|_| about("not a text file"))?;
-        for service in compose::parse(&text).map_err(|why| about(&why))? {
-            let name = service.name.clone();
-            let done = bring_about(&mut cx, service).await?;
-            cx.say(format_args!("{done} {name}"));
+        let mut services = compose::parse(&text).map_err(|why| about(&why))?;
+        let project = path.trim_start_matches('/').to_ascii_lowercase();
+        // Nothing is stopped before all images and secrets are known to be there.
+        for service in &mut services {
+            service.project = Some(project.clone());
+            cx.with(|around, _| check_service(around.get(), service))?;
+            resolve(&mut cx, subject, service).await?;
         }
-        Ok(())
+        // All that go do so first, because their ports may go to others.
+        let outdated = cx.with(|around, _| outdated(around.get(), &project, &services));
+        for name in &outdated {
+            halt(&mut cx, name).await;
+            discard(&mut cx, name).await?;
+            if services.iter().all(|it| it.name != *name) {
+                cx.say(format_args!("removed {name}"));
+            }
+        }
+        let mut failures = Vec::new();
+        for service in services {
+            let name = service.name.clone();
+            match bring_about(&mut cx, service).await {
+                Ok(_) if outdated.contains(&name) => cx.say(format_args!("replaced {name}")),
+                Ok(done) => cx.say(format_args!("{done} {name}")),
+                Err(failure) => failures.push(alloc::format!("service {name}: {}", failure.text)),
+            }
+        }
+        match failures.is_empty() {
+            true => Ok(()),
+            false => Err(about(&failures.join("; "))),
+        }
     }))
 }
 
-/// Has a container run with these settings; says what that took.
-async fn bring_about(cx: &mut Cx, mut wanted: Settings) -> Result<&'static str, Failure> {
-    let image = resolve(cx, &wanted.image, &wanted.name).await?;
-    (wanted.image, wanted.digest) = (image.name.as_str().into(), image.digest);
-    let name = wanted.name.clone();
-    let known = cx.with(|around, _| {
-        let now = around.now();
-        let container = around.get_mut::<Containers>().find(&name).ok()?;
-        let (is_same, is_alive) = (container.settings == wanted, container.state.is_alive());
-        if is_alive && !is_same {
-            // It is alive, so it can be stopped.
-            let _ = container.stop(now);
-        }
-        Some((is_same, is_alive))
-    });
-    match known {
-        Some((true, true)) => return Ok("unchanged"),
-        Some((true, false)) if wanted.restart == Restart::Never => return Ok("unchanged"),
-        Some((true, false)) => begin(cx, &name).await?,
-        Some((false, _)) => {
-            ended(cx, &name).await;
-            cx.with(|around, _| around.get_mut::<Containers>().remove(&name))?;
-            create(cx, wanted).await?;
-            return Ok("replaced");
-        }
-        None => create(cx, wanted).await?,
+/// Are its secrets there, and does its name belong to no other file?
+fn check_service(containers: &Containers, service: &Settings) -> Result<(), Failure> {
+    for name in &service.secrets {
+        containers.secrets.get(name)?;
     }
+    let known = containers
+        .listed()
+        .find(|it| it.settings.name == service.name);
+    match known.and_then(|it| it.settings.project.as_ref()) {
+        Some(other) if Some(other) != service.project.as_ref() => Err(Failure::new(format_args!(
+            "{} belongs to {other}; remove it first",
+            service.name
+        ))),
+        _ => Ok(()),
+    }
+}
+
+/// Containers that the file describes differently, or no longer.
+fn outdated(containers: &Containers, project: &str, services: &[Settings]) -> Vec<Name> {
+    let all = containers.listed().map(|it| &it.settings);
+    let outdated = all.filter(
+        |known| match services.iter().find(|it| it.name == known.name) {
+            Some(wanted) => wanted != *known,
+            None => known.project.as_deref() == Some(project),
+        },
+    );
+    outdated.map(|it| it.name.clone()).collect()
+}
+
+/// Has a container run with these settings; says what that took.
+async fn bring_about(cx: &mut Cx, wanted: Settings) -> Result<&'static str, Failure> {
+    let name = wanted.name.clone();
+    let state = cx.with(|around, _| {
+        let now = around.now();
+        let containers = around.get_mut::<Containers>();
+        match containers.find(&name) {
+            Ok(container) => Ok(container.state),
+            // Unlike with `run`, one that cannot start stays, and its policy tries again.
+            Err(_) => containers
+                .add(now, wanted.clone(), None)
+                .map(|()| State::Created),
+        }
+    })?;
+    if state.is_alive() || (state != State::Created && wanted.restart == Restart::Never) {
+        return Ok("unchanged");
+    }
+    begin(cx, &name).await?;
     Ok("started")
 }
 
 fn health(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
     let (now, containers) = (around.now(), around.get::<Containers>());
-    let mut table = report.table("health", &["name", "health", "failures", "answered_ago_ns"]);
-    let checked = containers.all.iter();
-    for container in checked.filter(|it| it.settings.health.is_some()) {
-        let (probe, state) = (&container.probe, container.state);
-        let health = match state {
-            State::Running => probe.state(),
-            state => state.name(),
-        };
-        let answered = probe.answered.map(|at| now.since(at).into());
-        table.row(cells! {
-            container.settings.name.as_str(), health, probe.failures,
-            answered.unwrap_or(Value::Unknown)
-        });
+    let mut table = report.table(
+        "health",
+        columns![name probe health failures answered_ago_ns error],
+    );
+    for container in containers.listed() {
+        for probe in &container.probes.0 {
+            let health = match container.state {
+                State::Running => probe.state(),
+                state => state.name(),
+            };
+            let answered = probe.answered.map(|at| now.since(at).into());
+            table.row(cells! {
+                container.settings.name.as_str(), probe.settings.kind.name(), health, probe.failures,
+                answered.unwrap_or(Value::Unknown), probe.error.as_str()
+            });
+        }
     }
     Ok(())
 }
 
 fn exec(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
     let containers = around.get::<Containers>();
-    let mut settings = containers.seen(call)?.settings.clone();
+    let settings = &containers.seen(call)?.settings;
     let arguments = call.arguments.get(1..).unwrap_or_default();
     let arguments = arguments.strip_prefix(&["--"]).unwrap_or(arguments);
-    settings.arguments = arguments.iter().copied().map(String::from).collect();
-    settings.name = free_name(containers, &settings.name).ok_or("too many programs run there")?;
-    settings.restart = Restart::Never;
-    settings.ports.clear();
-    settings.health = None;
+    let name = free_name(containers, &settings.name).ok_or("too many programs run there")?;
+    let settings = settings.for_exec(name, arguments.iter().copied().map(String::from).collect());
     Ok(Then::wait(LIMIT, async move |mut cx| {
         let name = settings.name.clone();
         create(&mut cx, settings).await?;

@@ -1,10 +1,12 @@
 //! What somebody wants of a container, such as `--name web --port 8081`.
 
 use super::images::stem;
-use super::probe::Question;
+use super::outgoing::Destination;
+use super::probe_settings::{ProbeSettings, Question};
 use crate::base::digest::Digest;
 use crate::base::fixed::Text;
 use crate::base::quantity::Quantity;
+use crate::base::tenant::Tenant;
 use crate::base::unit::Unit;
 use crate::subsystem::{Failure, shown};
 use crate::workloads::name::{self, Name};
@@ -15,20 +17,31 @@ use alloc::vec::Vec;
 /// By which a program's memory may grow unless somebody says otherwise.
 const GROWTH_USUAL: usize = 4 << 20;
 
-pub const OPTIONS: [&str; 9] = [
+pub const OPTIONS: &[&str] = &[
     "--name",
     "--port",
     "--env",
     "--volume",
+    "--secret",
+    "--pod",
+    "--tenant",
+    "--expose",
+    "--connect",
     "--health",
+    "--startup",
+    "--liveness",
+    "--readiness",
     "--memory",
     "--cpu",
+    "--disk",
+    "--bandwidth",
     "--restart",
+    "--project",
     "--",
 ];
 
 /// Those that can be changed later.
-pub const CHANGEABLE: [&str; 3] = ["--memory", "--cpu", "--restart"];
+pub const CHANGEABLE: &[&str] = &["--memory", "--cpu", "--disk", "--bandwidth", "--restart"];
 
 /// What happens when its program has ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -57,17 +70,35 @@ pub struct Settings {
     pub image: String,
     /// Its program, whatever the image is called by now.
     pub digest: Digest,
+    pub pod: Option<Name>,
+    pub tenant: Tenant,
+    /// The Compose file that it belongs to.
+    pub project: Option<String>,
+    /// The container for which it runs as `exec` or as a probe. Such a one is not kept on the disk.
+    pub beside: Option<Name>,
+    /// The number that each of `ports` has in the container.
+    inner_ports: Vec<u16>,
+    /// Ports that only its pod reaches.
+    exposed: Vec<u16>,
+    /// Where it may connect to.
+    pub destinations: Vec<Destination>,
+    /// Of the node.
     pub ports: Vec<u16>,
     pub environment: Vec<String>,
     /// Volumes, with the paths where the program finds them.
     pub volumes: Vec<(Name, String)>,
-    /// How it is found out whether the program is well.
-    pub health: Option<Question>,
+    pub secrets: Vec<Name>,
+    /// At most one of each kind.
+    pub probes: Vec<ProbeSettings>,
     pub arguments: Vec<String>,
     /// What its memory may grow to; 0 if nobody has said it.
     pub memory_bytes: usize,
     /// Of one core, in per cent.
     pub cpu_percent: u64,
+    /// What its files and volumes may take together.
+    pub disk_bytes: Option<u64>,
+    /// Both directions together.
+    pub network_bytes_per_s: Option<u64>,
     pub restart: Restart,
 }
 
@@ -77,19 +108,71 @@ impl Settings {
             name: name_of(image),
             image: image.into(),
             digest: Digest::default(),
+            pod: None,
+            tenant: Tenant::KERNEL,
+            project: None,
+            beside: None,
+            inner_ports: Vec::new(),
+            exposed: Vec::new(),
+            destinations: Vec::new(),
             ports: Vec::new(),
             environment: Vec::new(),
             volumes: Vec::new(),
-            health: None,
+            secrets: Vec::new(),
+            probes: Vec::new(),
             arguments: Vec::new(),
             memory_bytes: 0,
             cpu_percent: 100,
+            disk_bytes: None,
+            network_bytes_per_s: None,
             restart: Restart::Never,
         };
-        settings.change(words, &OPTIONS)?;
-        match settings.health.is_some() && settings.ports.is_empty() {
-            true => Err(Failure::malformed(format_args!("--health needs a --port"))),
-            false => Ok(settings),
+        settings.change(words, OPTIONS)?;
+        for probe in &settings.probes {
+            if !matches!(probe.question, Question::Exec(_))
+                && probe.listener(settings.listeners()).is_none()
+            {
+                let option = probe.kind.option();
+                return Err(Failure::malformed(format_args!(
+                    "{option} needs a --port or --expose that it can connect to"
+                )));
+            }
+        }
+        Ok(settings)
+    }
+
+    /// The ports as the container knows them, in the order of their descriptors.
+    pub fn listeners(&self) -> impl Iterator<Item = u16> {
+        self.inner_ports.iter().chain(&self.exposed).copied()
+    }
+
+    /// The values of `--port`.
+    pub fn published(&self) -> impl Iterator<Item = String> {
+        let pairs = self.ports.iter().zip(&self.inner_ports);
+        pairs.map(|(port, inner)| match port == inner {
+            true => port.to_string(),
+            false => format!("{port}:{inner}"),
+        })
+    }
+
+    /// Its own name, or that of the container beside which it runs.
+    pub fn owner(&self) -> &Name {
+        self.beside.as_ref().unwrap_or(&self.name)
+    }
+
+    /// For running the program once more, without ports.
+    pub fn for_exec(&self, name: Name, arguments: Vec<String>) -> Self {
+        Self {
+            name,
+            arguments,
+            beside: Some(self.owner().clone()),
+            project: None,
+            ports: Vec::new(),
+            inner_ports: Vec::new(),
+            exposed: Vec::new(),
+            probes: Vec::new(),
+            restart: Restart::Never,
+            ..self.clone()
         }
     }
 
@@ -97,6 +180,12 @@ impl Settings {
     pub fn change(&mut self, words: &[&str], allowed: &[&str]) -> Result<(), Failure> {
         let mut words = words.iter().copied();
         while let Some(option) = words.next() {
+            let option = match option {
+                "-p" => "--port",
+                "-e" => "--env",
+                "-v" => "--volume",
+                other => other,
+            };
             if !allowed.contains(&option) {
                 let known: Vec<&str> = allowed.iter().copied().filter(|it| *it != "--").collect();
                 let more = match known.len() == allowed.len() {
@@ -131,27 +220,45 @@ impl Settings {
     pub fn words(&self) -> Vec<String> {
         let mut words = Vec::from(["--name".into(), self.name.to_string()]);
         let mut add = |option: &str, value: String| words.extend([option.into(), value]);
-        self.ports
-            .iter()
-            .for_each(|port| add("--port", port.to_string()));
+        self.pod.iter().for_each(|it| add("--pod", it.to_string()));
+        if self.tenant != Tenant::KERNEL {
+            add("--tenant", self.tenant.to_string());
+        }
+        self.published().for_each(|it| add("--port", it));
+        for port in &self.exposed {
+            add("--expose", port.to_string());
+        }
+        for destination in &self.destinations {
+            add("--connect", destination.to_string());
+        }
         self.environment
             .iter()
             .for_each(|variable| add("--env", variable.clone()));
         self.volumes
             .iter()
             .for_each(|(volume, path)| add("--volume", format!("{volume}:{path}")));
-        if let Some(question) = &self.health {
-            add("--health", question.word().into());
+        for name in &self.secrets {
+            add("--secret", name.to_string());
         }
-        if self.memory_bytes > 0 {
-            let value = match self.memory_bytes % 1024 {
-                0 => format!("{}K", self.memory_bytes / 1024),
-                _ => self.memory_bytes.to_string(),
-            };
-            add("--memory", value);
+        for probe in &self.probes {
+            add(probe.kind.option(), probe.word.clone());
+        }
+        for (option, bytes) in [
+            ("--memory", Some(self.memory_bytes as u64)),
+            ("--disk", self.disk_bytes),
+            ("--bandwidth", self.network_bytes_per_s),
+        ] {
+            match bytes {
+                None | Some(0) => {}
+                Some(bytes) if bytes % 1024 == 0 => add(option, format!("{}K", bytes / 1024)),
+                Some(bytes) => add(option, bytes.to_string()),
+            }
         }
         add("--cpu", format!("{}%", self.cpu_percent));
         add("--restart", self.restart.name().into());
+        if let Some(project) = &self.project {
+            add("--project", project.clone());
+        }
         if !self.arguments.is_empty() {
             words.push("--".into());
             words.extend(self.arguments.iter().cloned());
@@ -185,11 +292,20 @@ impl Settings {
     fn set(&mut self, option: &str, value: &str) -> Option<()> {
         match option {
             "--name" => self.name = name::parse(value)?,
-            // The port in the container, as other systems have it, says nothing here: the program finds the
-            // port open.
+            "--pod" => self.pod = Some(name::parse(value)?),
+            "--tenant" => self.tenant = Tenant::parse(value)?,
+            "--project" => self.project = Some(value.into()),
+            "--connect" => self.destinations.push(Destination::parse(value)?),
+            "--secret" => {
+                let name = name::parse(value).filter(|it| !self.secrets.contains(it));
+                self.secrets.push(name?);
+            }
+            "--expose" => self.exposed.push(self.new_listener(value)?),
             "--port" => {
-                let port = value.split(':').next()?.parse().ok();
-                self.ports.push(port.filter(|port| *port != 0)?);
+                let value = value.strip_suffix("/tcp").unwrap_or(value);
+                let (port, inner) = value.split_once(':').unwrap_or((value, value));
+                self.ports.push(parse_port(port)?);
+                self.inner_ports.push(self.new_listener(inner)?);
             }
             "--env" => {
                 value.split_once('=').filter(|(name, _)| !name.is_empty())?;
@@ -203,12 +319,16 @@ impl Settings {
                 (is_valid && !is_known).then_some(())?;
                 self.volumes.push((name, path.into()));
             }
-            "--health" => self.health = Some(Question::parse(value)?),
-            "--memory" => {
-                let bytes = Quantity::parse(value, Unit::Bytes)?.whole()?;
-                self.memory_bytes = usize::try_from(bytes).ok()?;
-                (self.memory_bytes > 0).then_some(())?;
+            "--health" | "--startup" | "--liveness" | "--readiness" => {
+                let probe = ProbeSettings::parse(option, value)?;
+                self.probes.retain(|it| it.kind != probe.kind);
+                self.probes.push(probe);
             }
+            "--memory" => self.memory_bytes = usize::try_from(parse_size(value)?).ok()?,
+            "--disk" if value == "none" => self.disk_bytes = None,
+            "--disk" => self.disk_bytes = Some(parse_size(value)?),
+            "--bandwidth" if value == "none" => self.network_bytes_per_s = None,
+            "--bandwidth" => self.network_bytes_per_s = Some(parse_size(value)?),
             "--cpu" => {
                 let percent = value.strip_suffix('%').unwrap_or(value).parse().ok();
                 self.cpu_percent = percent.filter(|percent| (1..=100).contains(percent))?;
@@ -220,16 +340,35 @@ impl Settings {
         }
         Some(())
     }
+
+    fn new_listener(&self, word: &str) -> Option<u16> {
+        parse_port(word).filter(|port| self.listeners().all(|it| it != *port))
+    }
+}
+
+fn parse_port(word: &str) -> Option<u16> {
+    word.parse().ok().filter(|port| *port != 0)
+}
+
+fn parse_size(word: &str) -> Option<u64> {
+    let bytes = Quantity::parse(word, Unit::Bytes)?.whole();
+    bytes.filter(|bytes| *bytes > 0)
 }
 
 fn expected(option: &str) -> &'static str {
     match option {
-        "--name" => "at most 32 letters, digits, - or _",
-        "--port" => "a port of this node, such as 8081",
+        "--name" | "--pod" | "--secret" => "at most 32 letters, digits, - or _",
+        "--port" => "a port of this node and maybe one of the container, such as 8081:80",
+        "--expose" => "another port of the container, such as 6379",
+        "--connect" => "a host and a port, such as db.example:5432",
+        "--tenant" => "the number of a tenant, such as 1",
+        "--bandwidth" => "bytes per second, such as 1M",
         "--env" => "a variable, such as LANG=en",
         "--volume" => "a folder and where the program finds it, such as data:/data",
-        "--health" => "a path that answers while the program is well, such as /health, or tcp",
-        "--memory" => "a size, such as 16M",
+        "--health" | "--startup" | "--liveness" | "--readiness" => {
+            "/PATH, tcp or exec:ARGUMENTS, and maybe ,period=10s,timeout=5s,failures=3,delay=0s,port=80"
+        }
+        "--memory" | "--disk" => "a size, such as 16M",
         "--cpu" => "a share of one core, such as 50%",
         _ => "never, on-failure or always",
     }
@@ -246,27 +385,10 @@ mod tests {
 
     #[test]
     fn options_are_those_that_people_know() {
-        let words = [
-            "--name",
-            "web",
-            "--port",
-            "8081:80",
-            "--env",
-            "A=1",
-            "--volume",
-            "data:/data",
-            "--health",
-            "/well",
-            "--memory",
-            "16M",
-            "--cpu",
-            "50%",
-            "--restart",
-            "always",
-            "--",
-            "--verbose",
-            "x",
-        ];
+        let line = "--name web -p 8081:80 -e A=1 -v data:/data --health /well --memory 16M --cpu 50% \
+            --pod shop --tenant 2 --expose 81 --connect db.example:5432 --connect [fd00::1]:80 --secret key \
+            --readiness tcp,port=81,period=1s --disk 1M --bandwidth 1000 --restart always -- --verbose x";
+        let words: Vec<&str> = line.split(' ').collect();
         let settings = Settings::parse("apps/hello.wasm", &words).expect("they are valid");
         assert_eq!(settings.name.as_str(), "web");
         assert_eq!((settings.ports[0], settings.memory_bytes), (8081, 16 << 20));
@@ -294,6 +416,11 @@ mod tests {
         for words in [
             &["--port", "0"][..],
             &["--port"],
+            &["--port", "8081:web"],
+            &["--port", "8081:80", "--expose", "80"],
+            &["--expose", "80", "--liveness", "tcp,port=81"],
+            &["--liveness", "exec:,period=0s"],
+            &["--connect", "db.example"],
             &["--env", "=1"],
             &["--memory", "0"],
             &["--volume", "data"],

@@ -1,8 +1,11 @@
 //! The turn in a tick: brings programs in, lets them run, and serves them.
 
 use super::container::{Body, Container, Slice, State};
+use super::links::Outside;
 use super::loader::Loader;
 use super::program::{Instance, Program, Trouble, end_slices};
+use super::rights::disk_bytes_max;
+use super::secrets::Secrets;
 use super::{CONTAINERS_MAX, Containers};
 use crate::base::digest::Digest;
 use crate::base::job::Order;
@@ -83,11 +86,18 @@ impl Containers {
     fn start_programs(&mut self, around: &mut Around) {
         let now = around.now();
         for index in 0..self.all.len() {
-            let container = &mut self.all[index];
-            if !container.take_start(now) {
+            if !self.all[index].take_start(now) {
                 continue;
             }
-            match self.volumes.open_all(now, &container.settings.volumes) {
+            if self.all[index].checked.is_none() {
+                self.all[index].volumes = self.volumes_of(&self.all[index].settings);
+                if let Err(why) = self.all[index].check_rights(around) {
+                    self.all[index].begin(now, Err(why));
+                    continue;
+                }
+            }
+            let container = &mut self.all[index];
+            match self.volumes.open_all(now, &container.volumes) {
                 Some(Ok(mounts)) => container.mounts = mounts,
                 Some(Err(why)) => {
                     container.begin(now, Err(why));
@@ -99,7 +109,8 @@ impl Containers {
                 }
             }
             let instance = self.prepare(index, around);
-            self.counters.started += u64::from(instance.is_ok());
+            self.counters.started +=
+                u64::from(instance.is_ok() && self.all[index].prober.is_none());
             self.all[index].begin(now, instance);
         }
     }
@@ -112,7 +123,7 @@ impl Containers {
         let container = &mut self.all[index];
         let settings = &container.settings;
         container.reserved_bytes = settings.fit(program.memory_bytes(), free)?;
-        let instance = instance(around, container, &program)?;
+        let instance = instance(around, container, &program, &self.secrets)?;
         if container.has_ports {
             return Ok(instance);
         }
@@ -157,8 +168,8 @@ impl Containers {
         let now = around.now();
         let (all, ports, volumes) = (&mut self.all, &self.ports, &mut self.volumes);
         around.with(|network: &mut Network, around| {
-            let outside = (&mut around.machine as _, &mut *around.handlers);
-            network.with_sockets(now, outside, ports, |streams, _| {
+            let handlers = &mut *around.handlers;
+            network.with_open_streams(now, ports, |streams| {
                 for container in all {
                     let Container {
                         settings,
@@ -166,23 +177,20 @@ impl Containers {
                         body,
                         due,
                         state,
-                        probe,
+                        probes,
                         ..
                     } = container;
                     match body {
-                        Body::Away(_) => {}
+                        Body::Away(_) => links.has_piped = false,
                         Body::Here(instance) if matches!(state, State::Running | State::Paused) => {
                             // Others wait until it has said that it is ready.
-                            let is_ready = settings.health.is_none() || probe.answered.is_some();
-                            let ports = (&settings.ports[..], is_ready);
-                            let mut is_news = links.exchange(instance, ports, streams);
-                            if *state == State::Running
-                                && let Some(question) = &settings.health
-                            {
-                                let connections = &mut instance.world_mut().connections;
-                                is_news |= probe.step(now, question, connections);
-                            }
-                            if is_news {
+                            let ports = (&settings.ports[..], probes.is_ready());
+                            let mut outside = Outside {
+                                now,
+                                streams,
+                                handlers,
+                            };
+                            if links.exchange(instance, ports, &mut outside) {
                                 *due = Some(now);
                             }
                         }
@@ -207,6 +215,7 @@ impl Containers {
         let mut has_urgent = false;
         for offset in 0..count {
             let container = &mut self.all[(self.turn + offset) % count];
+            container.maybe_end_forbidden(around);
             let Some(mut instance) = container.take_due(now) else {
                 continue;
             };
@@ -221,7 +230,9 @@ impl Containers {
                 continue;
             }
             instance.world_mut().wall = around.clock;
+            instance.world_mut().files.bytes_max = disk_bytes_max(around, &container.settings);
             let order = Order {
+                tenant: container.settings.tenant,
                 priority: (!container.is_busy()).into(),
                 ..Order::usual(SLICE)
             };
@@ -250,7 +261,7 @@ impl Containers {
         let (all, volumes) = (&self.all, &mut self.volumes);
         let is_used = |name: &Name| {
             let mut alive = all.iter().filter(|it| it.state.is_alive());
-            alive.any(|it| it.settings.volumes.iter().any(|(used, _)| used == name))
+            alive.any(|it| it.volumes.iter().any(|(used, _)| used == name))
         };
         let is_news = around.with(|storage: &mut Storage, around| {
             volumes.step(now, &mut storage.files, is_used, &mut |name, why| {
@@ -261,7 +272,7 @@ impl Containers {
         if is_news {
             let users = self.all.iter_mut();
             users
-                .filter(|it| !it.settings.volumes.is_empty())
+                .filter(|it| !it.volumes.is_empty())
                 .filter(|it| matches!(it.state, State::Starting | State::Running))
                 .for_each(|it| it.due = Some(now));
         }
@@ -269,7 +280,11 @@ impl Containers {
 
     /// Says what has become of those that have ended, and closes the ports of those that stay so.
     fn tell(&mut self, around: &mut Around) {
-        for container in self.all.iter_mut().filter(|it| it.is_news) {
+        for container in self
+            .all
+            .iter_mut()
+            .filter(|it| it.is_news && it.prober.is_none())
+        {
             container.is_news = false;
             if !container.state.is_alive() {
                 self.memory.is_changed = true;
@@ -300,24 +315,27 @@ fn instance(
     around: &mut Around,
     container: &Container,
     program: &Program,
+    secrets: &Secrets,
 ) -> Result<Box<Instance>, Trouble> {
     let settings = &container.settings;
     let mut environment = settings.environment.clone();
-    if !settings.ports.is_empty() {
-        environment.push(format!("LISTEN_FDS={}", settings.ports.len()));
+    let ports = settings.listeners().count();
+    if ports > 0 {
+        environment.push(format!("LISTEN_FDS={ports}"));
     }
-    let mut arguments = Vec::from([settings.name.to_string()]);
+    let mut arguments = Vec::from([settings.owner().to_string()]);
     arguments.extend(settings.arguments.iter().cloned());
-    let world = World::new(Start {
+    let mut world = World::new(Start {
         arguments,
         environment,
-        ports: settings.ports.len(),
+        ports,
         file_bytes: FILE_BYTES,
         mounts: container.mounts.clone(),
         seed: around.seed(),
         clock: around.machine.watch(),
         wall: around.clock,
     });
+    secrets.hand_over(&settings.secrets, &mut world)?;
     program.start(world, container.reserved_bytes).map(Box::new)
 }
 
@@ -329,13 +347,14 @@ impl Subsystem for Containers {
         if self.all.is_empty() {
             return;
         }
+        self.probe(around.now());
         self.exchange(around);
-        let now = around.now();
-        self.all.iter_mut().for_each(|it| it.maybe_end_unwell(now));
+        self.dial(around);
         self.load(around);
         self.start_programs(around);
         self.start_slices(around);
         self.tell(around);
+        self.collect_probes();
     }
 
     fn next_deadline(&self, around: &Around) -> Option<Instant> {
@@ -361,16 +380,18 @@ impl Subsystem for Containers {
 
     fn visit_usages(&self, _: &Around, visit: &mut dyn FnMut(&Usage)) {
         visit(&usage!(
-            CONTAINERS_MAX, used: self.all.len(), high_water: self.high_water,
+            CONTAINERS_MAX, used: self.listed().count(), high_water: self.high_water,
             refused: self.too_many
         ));
         visit(&self.images.usage());
         visit(&self.volumes.usage());
+        visit(&self.secrets.usage());
+        self.pod_usages().iter().for_each(visit);
     }
 
     fn visit_measurements(&self, _: &Around, visit: &mut Visit<'_>) {
         self.counters.visit(&[], visit);
-        for container in &self.all {
+        for container in self.listed() {
             let labels = [("container", container.settings.name.as_str())];
             hand_out(
                 &labels,
@@ -380,6 +401,11 @@ impl Subsystem for Containers {
                         "container_busy",
                         "Time that cores have run a container's program.",
                         Value::Spent(container.busy),
+                    ),
+                    (
+                        "container_network_bytes",
+                        "Bytes that a container has sent and received.",
+                        Value::Count(container.links.meter.bytes),
                     ),
                     (
                         "container_memory_bytes",

@@ -4,18 +4,48 @@
 
 use super::errno::Errno;
 use crate::base::fixed::Queue;
+use crate::net::packet::Endpoint;
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
+use alloc::string::String;
 use alloc::vec::Vec;
+use core::net::IpAddr;
 
 /// More than a program without threads serves well.
 pub const CONNECTIONS_MAX: usize = 32;
 pub const WINDOW_BYTES: usize = 8_192;
+/// Clients cannot take the last places, so that a busy program still gets its probes and reaches its backends.
+const PLACES: usize = CONNECTIONS_MAX + 8;
 
 pub struct Connections {
     /// Those that each port has taken and the program has not, the oldest first.
     pub waiting: Vec<VecDeque<usize>>,
-    places: [Option<Box<Connection>>; CONNECTIONS_MAX],
+    /// Those that the program wants opened, and where to.
+    pub dialed: VecDeque<(usize, Endpoint)>,
+    pub lookup: Lookup,
+    places: [Option<Box<Connection>>; PLACES],
+}
+
+/// The name of a host that the program waits for.
+#[derive(Default)]
+pub enum Lookup {
+    #[default]
+    Idle,
+    Wanted(String),
+    Done(String, Option<IpAddr>),
+}
+
+/// How far an outgoing connection is.
+#[derive(Clone, Copy, PartialEq, Eq, Default)]
+pub enum Dial {
+    Unconnected,
+    Wanted,
+    /// The kernel has not tried it.
+    Refused,
+    Connecting,
+    /// Connected or failed; incoming connections begin here.
+    #[default]
+    Done,
 }
 
 #[derive(Default)]
@@ -30,13 +60,18 @@ pub struct Connection {
     pub is_finished: bool,
     /// The program has closed it; what was sent still goes out.
     pub is_closed: bool,
+    pub dial: Dial,
+    /// Why it could not be opened.
+    pub error: Option<Errno>,
 }
 
 impl Connections {
     pub fn new(ports: usize) -> Self {
         Self {
             waiting: (0..ports).map(|_| VecDeque::new()).collect(),
-            places: [const { None }; CONNECTIONS_MAX],
+            dialed: VecDeque::new(),
+            lookup: Lookup::Idle,
+            places: [const { None }; PLACES],
         }
     }
 
@@ -49,8 +84,16 @@ impl Connections {
         Some(index)
     }
 
+    /// A place for an outgoing connection.
+    pub fn open_unconnected(&mut self) -> Option<usize> {
+        let index = self.places.iter().position(Option::is_none)?;
+        self.places[index].insert(Box::default()).dial = Dial::Unconnected;
+        Some(index)
+    }
+
+    /// Is there a place for one more client?
     pub fn has_room(&self) -> bool {
-        self.places.iter().any(Option::is_none)
+        self.places[..CONNECTIONS_MAX].iter().any(Option::is_none)
     }
 
     pub fn get(&mut self, index: usize) -> Result<&mut Connection, Errno> {
@@ -63,6 +106,14 @@ impl Connections {
     pub fn close(&mut self, index: usize) {
         if let Ok(connection) = self.get(index) {
             connection.is_closed = true;
+            // The kernel has nothing of these.
+            if matches!(
+                connection.dial,
+                Dial::Unconnected | Dial::Wanted | Dial::Refused
+            ) {
+                self.dialed.retain(|(place, _)| *place != index);
+                self.remove(index);
+            }
         }
     }
 
@@ -90,6 +141,11 @@ impl Connection {
     }
 
     pub fn is_writable(&self) -> bool {
-        self.sent.space() > 0 || self.is_broken
+        (self.dial == Dial::Done && self.sent.space() > 0) || self.is_broken
+    }
+
+    /// The program has closed it, and nothing more can go out.
+    pub fn is_over(&self) -> bool {
+        self.is_closed && (self.sent.is_empty() || self.is_broken)
     }
 }

@@ -17,6 +17,8 @@ pub struct Mount {
 
 pub struct Forest {
     own: Tree,
+    /// What all trees together may grow to.
+    pub bytes_max: usize,
     pub mounts: Vec<Mount>,
     /// Trees of volumes, which are here only while the program runs.
     lent: Vec<(u8, Box<Tree>)>,
@@ -26,6 +28,7 @@ impl Forest {
     pub fn new(bytes_max: usize, mounts: Vec<Mount>) -> Self {
         Self {
             own: Tree::new(0, bytes_max),
+            bytes_max: usize::MAX,
             mounts,
             lent: Vec::new(),
         }
@@ -57,14 +60,17 @@ impl Forest {
     }
 
     pub fn tree_mut(&mut self, id: NodeId) -> Result<&mut Tree, Errno> {
-        if id.tree() == 0 {
-            return Ok(&mut self.own);
+        let lent = self.lent.iter_mut().map(|(_, tree)| &mut **tree);
+        let (mut found, mut allowance) = (None, self.bytes_max);
+        for tree in lent.chain([&mut self.own]) {
+            match tree.number() == id.tree() {
+                true => found = Some(tree),
+                false => allowance = allowance.saturating_sub(tree.used_bytes()),
+            }
         }
-        let mut lent = self.lent.iter_mut();
-        let found = lent.find(|(number, _)| *number == id.tree());
-        found
-            .map(|(_, tree)| &mut **tree)
-            .ok_or(Errno::BadDescriptor)
+        let tree = found.ok_or(Errno::BadDescriptor)?;
+        tree.allowance = allowance;
+        Ok(tree)
     }
 
     pub fn node(&self, id: NodeId) -> Result<&Node, Errno> {

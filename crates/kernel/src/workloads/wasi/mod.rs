@@ -13,11 +13,12 @@ mod names;
 mod path;
 mod poll;
 mod process;
+mod sockets;
 mod streams;
 mod tree;
 mod world;
 
-pub use connections::{Connection, Connections};
+pub use connections::{Connection, Connections, Dial, Lookup};
 pub use errno::Errno;
 pub use forest::{Forest, Mount};
 pub use guest::Guest;
@@ -114,4 +115,11 @@ pub const IMPORTS: &[Import] = imports! {
     "sock_recv" "iiiiii" streams::sock_recv;
     "sock_send" "iiiii" streams::sock_send;
     "sock_shutdown" "ii" streams::sock_shutdown;
+    "sock_open" "iii" sockets::sock_open;
+    "sock_connect" "iii" sockets::sock_connect;
+    "sock_getaddrinfo" "iiiiiiii" sockets::sock_getaddrinfo;
+    "sock_getsockopt" "iiiii" sockets::sock_getsockopt;
+    "sock_setsockopt" "iiiii" process::not_supported;
+    "sock_getlocaladdr" "iiii" process::not_supported;
+    "sock_getpeeraddr" "iiii" process::not_supported;
 };

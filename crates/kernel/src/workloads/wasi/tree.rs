@@ -28,6 +28,8 @@ pub struct Tree {
     nodes: Vec<Option<Node>>,
     used: usize,
     limit: usize,
+    /// What the program that writes now may fill it to.
+    pub allowance: usize,
 }
 
 /// How far a tree is on its disk.
@@ -134,6 +136,7 @@ impl Tree {
             nodes: Vec::from([Some(root)]),
             used: 0,
             limit,
+            allowance: limit,
         }
     }
 
@@ -163,7 +166,7 @@ impl Tree {
 
     fn take(&mut self, bytes: usize) -> Result<(), Errno> {
         let used = self.used.checked_add(bytes).ok_or(Errno::NoSpace)?;
-        if used > self.limit {
+        if used > self.limit.min(self.allowance) {
             return Err(Errno::NoSpace);
         }
         self.used = used;
@@ -273,6 +276,10 @@ impl Tree {
 
     pub const fn number(&self) -> u8 {
         self.number
+    }
+
+    pub const fn used_bytes(&self) -> usize {
+        self.used
     }
 
     pub const fn stamp(&self) -> u64 {

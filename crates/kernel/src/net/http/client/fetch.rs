@@ -336,6 +336,13 @@ impl Fetch {
         around.streams.abort(stream);
         around.streams.release(stream);
         self.facts.redirects += 1;
+        // A token is meant for one server.
+        if (&next.host, next.port) != (&self.facts.url.host, self.facts.url.port) {
+            let lines = self.headers.split_inclusive('\n');
+            self.headers = lines
+                .filter(|it| !it.starts_with("Authorization:"))
+                .collect();
+        }
         self.facts.url = next;
         self.began = around.now;
         self.phase = Phase::Start;

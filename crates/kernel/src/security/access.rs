@@ -1,0 +1,68 @@
+//! Checks what a workload uses in its tenant's name, and records denials.
+
+use super::Security;
+use super::audit::{Event, Kind, Level, Outcome, Verb as Did};
+use super::policy::{Effect, Object, Verb};
+use crate::base::capability::{Asked, Refusal};
+use crate::base::subject::Subject;
+use crate::base::time::Instant;
+use crate::drivers::handlers::DeviceHandlers;
+use alloc::format;
+use alloc::string::{String, ToString};
+
+impl Security {
+    /// Does the policy allow the access?
+    pub fn check_access(
+        &mut self,
+        now: Instant,
+        subject: Subject,
+        (verb, object): (Verb, &Object<'_>),
+        workload: &str,
+    ) -> Result<(), String> {
+        let decision = self.policy.check(subject, verb, object);
+        self.policy.count(&decision);
+        let event = || {
+            let event = Event::new(Kind::Security, Did::Use, &object.to_string());
+            event.by(subject).text(format_args!("{verb} by {workload}"))
+        };
+        if !decision.is_allowed() {
+            self.record_denial(now, event());
+            return Err(format!(
+                "denied by the security policy; see security check {subject} {verb} {object} --why"
+            ));
+        }
+        if decision.effect == Effect::Audit {
+            self.audit.append(now, event().outcome(Outcome::Allowed));
+        }
+        Ok(())
+    }
+
+    /// Does the subject hold the capability? Nothing is used up.
+    pub fn check_capability(
+        &mut self,
+        now: Instant,
+        handlers: &mut DeviceHandlers,
+        asked: &Asked,
+        workload: &str,
+    ) -> Result<(), String> {
+        self.enforce(handlers);
+        let (subject, name) = (asked.subject, asked.capability.name());
+        let why = match handlers.grants().explain(now, asked) {
+            // These two pass with time.
+            Ok(_) | Err(Refusal::Concurrency | Refusal::Bandwidth { .. }) => return Ok(()),
+            Err(Refusal::NotHeld) => format!(
+                "{subject} does not hold {name}; grant it with cap grant {subject} {name} 1h"
+            ),
+            Err(refusal) => format!("{subject} cannot use {name}: {refusal}"),
+        };
+        let event = Event::new(Kind::Security, Did::Use, name).by(subject);
+        self.record_denial(now, event.text(format_args!("needed by {workload}")));
+        Err(why)
+    }
+
+    fn record_denial(&mut self, now: Instant, event: Event) {
+        self.gate.denied += 1;
+        self.audit
+            .append(now, event.level(Level::Warning).outcome(Outcome::Denied));
+    }
+}

@@ -1,0 +1,71 @@
+//! Holds a container's traffic to its own limit and to its tenant's rights.
+
+use crate::base::tenant::Tenant;
+use crate::base::time::Instant;
+use crate::base::token_bucket::TokenBucket;
+use crate::drivers::handlers::{DeviceHandlers, Operation};
+
+/// The most that is asked for at once, and the smallest burst.
+const PIECE_BYTES: usize = 8 << 10;
+/// The burst is what the rate gives in this part of a second.
+const BURSTS_PER_S: u64 = 10;
+
+pub struct Meter {
+    tenant: Tenant,
+    bucket: Option<TokenBucket>,
+    /// Traffic is held back until then.
+    pub held_until: Option<Instant>,
+    pub bytes: u64,
+}
+
+/// The tenant may not use this connection, and waiting does not help.
+pub struct Forbidden;
+
+impl Default for Meter {
+    fn default() -> Self {
+        Self {
+            tenant: Tenant::KERNEL,
+            bucket: None,
+            held_until: None,
+            bytes: 0,
+        }
+    }
+}
+
+impl Meter {
+    pub fn set(&mut self, tenant: Tenant, bytes_per_s: Option<u64>) {
+        let bucket = |rate| TokenBucket::new(rate, (rate / BURSTS_PER_S).max(PIECE_BYTES as u64));
+        (self.tenant, self.bucket, self.held_until) = (tenant, bytes_per_s.map(bucket), None);
+    }
+
+    /// How many of the wanted bytes may pass now.
+    pub fn take(
+        &mut self,
+        (now, handlers): (Instant, &mut DeviceHandlers),
+        port: u16,
+        wanted: usize,
+        operation: fn(usize) -> Operation,
+    ) -> Result<usize, Forbidden> {
+        let bytes = wanted.min(PIECE_BYTES);
+        if bytes == 0 || self.held_until.is_some() {
+            return Ok(0);
+        }
+        if let Some(Err(at)) = self.bucket.as_mut().map(|it| it.take(now, bytes as u64)) {
+            self.held_until = at;
+            return Ok(0);
+        }
+        // The kernel is charged for the frames anyway.
+        if self.tenant != Tenant::KERNEL
+            && let Err(error) =
+                handlers.admit_frame(now, self.tenant, operation(bytes), || Some(port))
+        {
+            if let Some(bucket) = &mut self.bucket {
+                bucket.give_back(bytes as u64);
+            }
+            self.held_until = Some(error.ready_at().ok_or(Forbidden)?);
+            return Ok(0);
+        }
+        self.bytes += bytes as u64;
+        Ok(bytes)
+    }
+}

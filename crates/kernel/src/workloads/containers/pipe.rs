@@ -1,0 +1,123 @@
+//! A connection in memory, between two containers of a pod or from a probe.
+//!
+//! Limits: `PIPE_BYTES` in each direction.
+
+use crate::workloads::wasi::Connection;
+use alloc::rc::Rc;
+use alloc::vec::Vec;
+use core::cell::{Cell, RefCell};
+
+const PIPE_BYTES: usize = 8 << 10;
+
+/// One end. Dropping it closes the connection; the other end can still read what was written.
+pub struct Pipe {
+    own: Rc<Side>,
+    peer: Rc<Side>,
+}
+
+#[derive(Default)]
+struct Side {
+    written: RefCell<Vec<u8>>,
+    is_finished: Cell<bool>,
+    is_accepted: Cell<bool>,
+}
+
+impl Pipe {
+    pub fn pair() -> (Self, Self) {
+        let (own, peer) = (Rc::<Side>::default(), Rc::<Side>::default());
+        let other = Self {
+            own: peer.clone(),
+            peer: own.clone(),
+        };
+        (Self { own, peer }, other)
+    }
+
+    /// Takes as many bytes as fit, and says how many. Without a reader they are dropped.
+    pub fn write(&self, bytes: &[u8]) -> usize {
+        if self.is_closed() {
+            return bytes.len();
+        }
+        let mut written = self.own.written.borrow_mut();
+        let count = bytes.len().min(PIPE_BYTES - written.len());
+        written.extend_from_slice(&bytes[..count]);
+        count
+    }
+
+    /// Offers what has arrived; `take` says how much of it was used.
+    pub fn read(&self, take: impl FnOnce(&[u8]) -> usize) -> usize {
+        let mut arrived = self.peer.written.borrow_mut();
+        let count = take(&arrived);
+        arrived.drain(..count);
+        count
+    }
+
+    /// Nothing more is written. Says whether that is new.
+    pub fn finish(&self) -> bool {
+        !self.own.is_finished.replace(true)
+    }
+
+    /// The program at this end has accepted the connection. Says whether that is new.
+    pub fn accept(&self) -> bool {
+        !self.own.is_accepted.replace(true)
+    }
+
+    pub fn is_accepted(&self) -> bool {
+        self.peer.is_accepted.get()
+    }
+
+    /// Is the other end gone?
+    pub fn is_closed(&self) -> bool {
+        Rc::strong_count(&self.peer) == 1
+    }
+
+    /// Has everything been read that will ever arrive?
+    pub fn is_ended(&self) -> bool {
+        (self.is_closed() || self.peer.is_finished.get()) && self.peer.written.borrow().is_empty()
+    }
+
+    /// Moves bytes to and from a program; says whether anything has changed.
+    pub fn carry(&self, connection: &mut Connection) -> bool {
+        let mut is_news = self.read(|bytes| connection.received.push_some(bytes)) > 0;
+        while let count @ 1.. = self.write(connection.sent.oldest()) {
+            connection.sent.skip(count);
+            is_news = true;
+        }
+        if connection.is_finished && connection.sent.is_empty() {
+            is_news |= self.finish();
+        }
+        let before = (connection.is_ended, connection.is_broken);
+        connection.is_ended = self.is_ended();
+        // A broken connection reads as ended, so it must not overtake bytes that the program still wants.
+        connection.is_broken = self.is_closed() && connection.is_ended;
+        is_news || before != (connection.is_ended, connection.is_broken)
+    }
+
+    /// The program is gone. Its last bytes stay readable, even if the pipe is full.
+    pub fn close_after(self, connection: &Connection) {
+        self.own.written.borrow_mut().extend(connection.sent.iter());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_slow_reader_gets_every_byte_of_a_writer_that_is_gone() {
+        let (near, far) = Pipe::pair();
+        let (mut writer, mut reader) = (Connection::default(), Connection::default());
+        let mut sent = 0;
+        for _ in 0..5 {
+            sent += writer.sent.push_some(&[7; PIPE_BYTES]);
+            near.carry(&mut writer);
+            far.carry(&mut reader);
+        }
+        near.close_after(&writer);
+        let mut received = 0;
+        while !reader.is_broken {
+            far.carry(&mut reader);
+            received += reader.read(&mut [0; 4 * PIPE_BYTES]);
+        }
+        assert_eq!(received, sent);
+    }
+}

@@ -1,0 +1,112 @@
+//! A probe as it is typed, such as `--liveness /health,period=5s`.
+
+use crate::base::quantity::parse_span;
+use crate::base::time::Duration;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+const PERIOD: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(5);
+const FAILURES: u32 = 3;
+const SPAN_MIN: Duration = Duration::from_millis(100);
+const SPAN_MAX: Duration = Duration::from_secs(24 * 3600);
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ProbeKind {
+    /// Clients and the other probes wait for its first success.
+    Startup,
+    /// The program is ended if it fails.
+    Liveness,
+    /// The program gets no new clients while it fails.
+    Readiness,
+    /// Start-up and liveness in one.
+    Health,
+}
+
+impl ProbeKind {
+    pub const ALL: [Self; 4] = [Self::Startup, Self::Liveness, Self::Readiness, Self::Health];
+
+    pub const fn option(self) -> &'static str {
+        match self {
+            Self::Startup => "--startup",
+            Self::Liveness => "--liveness",
+            Self::Readiness => "--readiness",
+            Self::Health => "--health",
+        }
+    }
+
+    pub fn name(self) -> &'static str {
+        self.option().trim_start_matches('-')
+    }
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Question {
+    /// Does it accept a connection?
+    Tcp,
+    /// Does it answer for this path with a status of success?
+    Http(String),
+    /// Does the program exit with 0 when it is run with these arguments?
+    Exec(Vec<String>),
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ProbeSettings {
+    pub kind: ProbeKind,
+    /// As it was typed.
+    pub word: String,
+    pub question: Question,
+    /// In the container; `None` for the first one.
+    pub port: Option<u16>,
+    pub delay: Duration,
+    pub period: Duration,
+    pub timeout: Duration,
+    /// So many in a row, and the probe has failed.
+    pub failures: u32,
+}
+
+impl ProbeSettings {
+    pub fn parse(option: &str, word: &str) -> Option<Self> {
+        let mut parts = word.split(',');
+        let question = match parts.next()? {
+            "tcp" => Question::Tcp,
+            path if path.starts_with('/') && !path.contains(char::is_whitespace) => {
+                Question::Http(path.into())
+            }
+            other => {
+                let arguments = other.strip_prefix("exec:")?.split_whitespace();
+                Question::Exec(arguments.map(String::from).collect())
+            }
+        };
+        let mut settings = Self {
+            kind: ProbeKind::ALL
+                .into_iter()
+                .find(|it| it.option() == option)?,
+            word: word.into(),
+            question,
+            port: None,
+            delay: Duration::ZERO,
+            period: PERIOD,
+            timeout: TIMEOUT,
+            failures: FAILURES,
+        };
+        for part in parts {
+            let (key, value) = part.split_once('=')?;
+            let span = |least| parse_span(value).filter(|it| (least..=SPAN_MAX).contains(it));
+            match key {
+                "port" => settings.port = Some(value.parse().ok()?),
+                "delay" => settings.delay = span(Duration::ZERO)?,
+                "period" => settings.period = span(SPAN_MIN)?,
+                "timeout" => settings.timeout = span(SPAN_MIN)?,
+                "failures" => settings.failures = value.parse().ok().filter(|it| *it > 0)?,
+                _ => return None,
+            }
+        }
+        Some(settings)
+    }
+
+    /// The index of the listener that it connects to.
+    pub fn listener(&self, mut ports: impl Iterator<Item = u16>) -> Option<usize> {
+        ports.position(|port| self.port.is_none_or(|wanted| wanted == port))
+    }
+}

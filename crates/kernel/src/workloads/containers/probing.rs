@@ -1,0 +1,80 @@
+//! Runs the probes of all containers, and ends the programs that fail them.
+//!
+//! An exec probe is a container of its own, which is not listed and goes when it has ended.
+
+use super::Containers;
+use super::container::{Body, Container, State};
+use super::probe::{Attempt, ProbeResult};
+use super::probe_settings::Question;
+use crate::base::fixed::Text;
+use crate::base::time::Instant;
+use crate::subsystem::{Reply, question};
+use alloc::format;
+use alloc::vec::Vec;
+
+impl Containers {
+    pub(super) fn probe(&mut self, now: Instant) {
+        let mut added = Vec::new();
+        for container in &mut self.all {
+            if container.prober.as_ref().is_some_and(Reply::is_abandoned) {
+                // It may have ended by itself.
+                let _ = container.stop(now);
+            }
+            if container.state == State::Running {
+                self.counters.probes_failed += container.step_probes(now, &mut added);
+                container.maybe_end_unwell(now);
+            }
+        }
+        self.all.append(&mut added);
+    }
+
+    /// Reports how exec probes have ended, and removes their containers.
+    pub(super) fn collect_probes(&mut self) {
+        self.all.retain(|container| {
+            let is_over = !container.state.is_alive() && matches!(container.body, Body::Gone);
+            let (Some(prober), true) = (&container.prober, is_over) else {
+                return true;
+            };
+            let why = container.ending.as_str().into();
+            prober.offer(match container.state {
+                State::Exited => ProbeResult::Passed,
+                _ if container.has_run => ProbeResult::Failed(why),
+                _ => ProbeResult::Skipped(why),
+            });
+            false
+        });
+    }
+}
+
+impl Container {
+    fn step_probes(&mut self, now: Instant, added: &mut Vec<Self>) -> u64 {
+        self.probes.step(now, &mut |probe| {
+            let Question::Exec(arguments) = &probe.question else {
+                let pipe = self
+                    .links
+                    .connect(probe.listener(self.settings.listeners())?)?;
+                return Some(Attempt::Connection(pipe, Vec::new()));
+            };
+            // No other container can have a name with a blank.
+            let settings = self
+                .settings
+                .for_exec(Text::cut_from("the probe"), arguments.clone());
+            let (reply, answer) = question();
+            let mut container = Self::new(settings, now);
+            (container.program, container.prober) = (self.program.clone(), Some(reply));
+            added.push(container);
+            Some(Attempt::Program(answer))
+        })
+    }
+
+    fn maybe_end_unwell(&mut self, now: Instant) {
+        if let (Body::Here(_), Some(probe)) = (&self.body, self.probes.fatal(now)) {
+            let why = format!(
+                "{} probe failed: {}",
+                probe.settings.kind.name(),
+                probe.error
+            );
+            self.end(now, State::Failed, format_args!("{why}"));
+        }
+    }
+}

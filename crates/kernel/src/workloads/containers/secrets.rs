@@ -1,0 +1,162 @@
+//! Secrets: values that programs find in `/run/secrets`, and no command shows.
+//!
+//! A value never stands in a command line, because those go to the history and the audit trail.
+//!
+//! Limits: `CONTAINER_SECRETS_MAX`, each of `SECRET_BYTES_MAX`.
+
+use super::Containers;
+use super::image_commands::{LIMIT, REQUEST, remembered, take_upload};
+use super::memory::KEPT_BYTES_MAX;
+use super::program::Trouble;
+use crate::base::metric::Usage;
+use crate::base::report::Report;
+use crate::storage::Storage;
+use crate::storage::commands::files;
+use crate::subsystem::*;
+use crate::workloads::name::{self, Name};
+use crate::workloads::wasi::{Content, NodeId, World};
+use alloc::boxed::Box;
+use alloc::collections::BTreeMap;
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+limits! {
+    /// Secrets for containers; they share 64 KiB on the disk with the settings.
+    CONTAINER_SECRETS_MAX = 32;
+}
+
+/// An RSA key of 4096 bits in PEM fits.
+pub const SECRET_BYTES_MAX: usize = 4096;
+const NAME: Argument = required("NAME", Word::Text);
+
+pub const ROWS: Rows = &[more(
+    "containers",
+    actions! {
+        "secrets" [] "list secrets, without their values", AUDIT, look(list);
+        "secrets create" [NAME, required("FILE", Word::File)]
+            "store the contents of a file as a secret", ADMINISTER_FROM_FILE, change(create);
+        "secrets receive" [NAME, REQUEST] "store what a client uploads as a secret", ADMINISTER, change(receive);
+        "secrets remove" [NAME] "remove a secret that no container uses", ADMINISTER, change(remove);
+    },
+)];
+
+#[derive(Default)]
+pub struct Secrets(pub BTreeMap<String, Vec<u8>>);
+
+impl Secrets {
+    pub fn get(&self, name: &str) -> Result<&[u8], Trouble> {
+        let value = self.0.get(name).map(Vec::as_slice);
+        value.ok_or_else(|| format!("no secret is called {name}; see containers secrets"))
+    }
+
+    /// Copies them into the program's own files, which exist only in memory.
+    pub fn hand_over(&self, names: &[Name], world: &mut World) -> Result<(), Trouble> {
+        if names.is_empty() {
+            return Ok(());
+        }
+        let now = world.time();
+        let mut create = |folder, name: &str, content| {
+            let created = world.files.create(folder, name, content, now);
+            created.map_err(|_| "no memory for its secrets")
+        };
+        let run = create(NodeId::ROOT, "run", Content::Directory(BTreeMap::new()))?;
+        let folder = create(run, "secrets", Content::Directory(BTreeMap::new()))?;
+        for name in names {
+            create(folder, name, Content::File(self.get(name)?.into()))?;
+        }
+        Ok(())
+    }
+
+    pub fn usage(&self) -> Usage {
+        usage!(CONTAINER_SECRETS_MAX, used: self.0.len())
+    }
+}
+
+impl Containers {
+    fn secret_users(&self, name: &str) -> impl Iterator<Item = &str> {
+        let all = self.listed().map(|it| &it.settings);
+        let users = all.filter(move |it| it.secrets.iter().any(|used| used.as_str() == name));
+        users.map(|it| it.name.as_str())
+    }
+
+    fn set_secret(&mut self, name: &str, value: Vec<u8>) -> Result<(), &'static str> {
+        let old = self.secrets.0.insert(name.into(), value);
+        if self.secrets.0.len() > CONTAINER_SECRETS_MAX || self.kept_text().len() > KEPT_BYTES_MAX {
+            self.secrets.0.remove(name);
+            self.secrets.0.extend(old.map(|old| (name.into(), old)));
+            self.counters.refused += 1;
+            return Err("no room for the secret; remove another one");
+        }
+        self.memory.is_changed = true;
+        Ok(())
+    }
+}
+
+fn list(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
+    let containers = around.get::<Containers>();
+    let mut table = report.table("secrets", &["secret", "used_by"]);
+    for name in containers.secrets.0.keys() {
+        let users: Vec<&str> = containers.secret_users(name).collect();
+        table.row(cells! { name.as_str(), users.join(" ").as_str() });
+    }
+    Ok(())
+}
+
+fn name_of(call: &Call<'_>) -> Result<Name, Failure> {
+    let name = call.text(0).and_then(name::parse);
+    name.ok_or_else(|| {
+        Failure::malformed(format_args!(
+            "invalid name; expected at most 32 letters, digits, - or _"
+        ))
+    })
+}
+
+fn create(call: &Call<'_>, _: &mut Around, _: &mut Report) -> Result<Then, Failure> {
+    let name = name_of(call)?;
+    let path: Box<str> = call.text(1).unwrap_or_default().into();
+    Ok(Then::wait(LIMIT, async move |mut cx| {
+        let value = files::read_whole(&mut cx, &path, SECRET_BYTES_MAX).await?;
+        store(&mut cx, &name, value).await
+    }))
+}
+
+fn receive(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
+    let name = name_of(call)?;
+    let value = take_upload(call, around);
+    let value = value
+        .ok_or("no secret came with the request; use curl -T FILE http://NODE/secrets/NAME")?;
+    Ok(Then::wait(LIMIT, async move |mut cx| {
+        store(&mut cx, &name, value).await
+    }))
+}
+
+async fn store(cx: &mut Cx, name: &str, value: Vec<u8>) -> Result<(), Failure> {
+    cx.until(files::is_ready).await;
+    cx.with(|around, _| {
+        let logs = around.get::<Storage>().home.logs();
+        logs.ok_or("no disk is formatted for RayOS; see storage format")?;
+        around.get_mut::<Containers>().set_secret(name, value)
+    })?;
+    remembered(cx).await;
+    cx.say(format_args!("stored secret {name}"));
+    Ok(())
+}
+
+fn remove(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
+    let name = name_of(call)?;
+    let containers = around.get_mut::<Containers>();
+    containers.secrets.get(&name)?;
+    if let Some(user) = containers.secret_users(&name).next() {
+        return Err(Failure::new(format_args!(
+            "{name} is used by the container {user}; remove that first"
+        )));
+    }
+    containers.secrets.0.remove(name.as_str());
+    containers.memory.is_changed = true;
+    Ok(Then::wait(LIMIT, async move |mut cx| {
+        remembered(&mut cx).await;
+        cx.say(format_args!("removed secret {name}"));
+        Ok(())
+    }))
+}
