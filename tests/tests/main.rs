@@ -21,6 +21,7 @@ mod laboratory;
 mod network;
 mod notary;
 mod power_cut;
+mod registry;
 mod replicas;
 mod scenarios;
 mod screen;

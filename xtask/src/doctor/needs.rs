@@ -236,6 +236,13 @@ pub static NEEDS: &[Need] = &[
         remedy: |system| system.packages(&["chrony"]),
     },
     Need {
+        name: "docker-registry",
+        purposes: &[Purpose::Tests],
+        serves: "holds images that the kernel pulls",
+        probe: || process::find_program("docker-registry").map(|path| path.display().to_string()),
+        remedy: |system| system.packages(&["docker-registry"]),
+    },
+    Need {
         name: "curl",
         purposes: &[Purpose::Tests],
         serves: "asks the kernel's web server",

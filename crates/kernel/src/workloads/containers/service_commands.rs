@@ -54,10 +54,17 @@ fn apply(call: &Call<'_>, _: &mut Around, _: &mut Report) -> Result<Then, Failur
             }
         }
         let mut failures = Vec::new();
-        for service in services {
-            let name = service.name.clone();
-            match bring_about(&mut cx, service).await {
-                Ok(_) if outdated.contains(&name) => cx.say(format_args!("replaced {name}")),
+        // All are there before the first starts, so that it finds the volumes of its pod.
+        let added: Vec<_> =
+            cx.with(|around, _| services.iter().map(|it| add_missing(around, it)).collect());
+        for (service, added) in services.iter().zip(added) {
+            let name = &service.name;
+            let done = match added {
+                Ok(state) => bring_about(&mut cx, service, state).await,
+                Err(failure) => Err(failure),
+            };
+            match done {
+                Ok(_) if outdated.contains(name) => cx.say(format_args!("replaced {name}")),
                 Ok(done) => cx.say(format_args!("{done} {name}")),
                 Err(failure) => failures.push(alloc::format!("service {name}: {}", failure.text)),
             }
@@ -98,24 +105,26 @@ fn outdated(containers: &Containers, project: &str, services: &[Settings]) -> Ve
     outdated.map(|it| it.name.clone()).collect()
 }
 
-/// Has a container run with these settings; says what that took.
-async fn bring_about(cx: &mut Cx, wanted: Settings) -> Result<&'static str, Failure> {
-    let name = wanted.name.clone();
-    let state = cx.with(|around, _| {
-        let now = around.now();
-        let containers = around.get_mut::<Containers>();
-        match containers.find(&name) {
-            Ok(container) => Ok(container.state),
-            // Unlike with `run`, one that cannot start stays, and its policy tries again.
-            Err(_) => containers
-                .add(now, wanted.clone(), None)
-                .map(|()| State::Created),
-        }
-    })?;
-    if state.is_alive() || (state != State::Created && wanted.restart == Restart::Never) {
+/// Gives the state of the service's container. Unlike with `run`, one that cannot start stays, and its policy tries again.
+fn add_missing(around: &mut Around, service: &Settings) -> Result<State, Failure> {
+    let now = around.now();
+    let containers = around.get_mut::<Containers>();
+    if containers.find(&service.name).is_err() {
+        containers.add(now, service.clone(), None)?;
+    }
+    Ok(containers.find(&service.name)?.state)
+}
+
+/// Has a service run, unless it is a job that is done; says what that took.
+async fn bring_about(
+    cx: &mut Cx,
+    service: &Settings,
+    state: State,
+) -> Result<&'static str, Failure> {
+    if state.is_alive() || (state, service.restart) == (State::Exited, Restart::Never) {
         return Ok("unchanged");
     }
-    begin(cx, &name).await?;
+    begin(cx, &service.name).await?;
     Ok("started")
 }
 

@@ -1,0 +1,190 @@
+//! Images come from a stock OCI registry, and the node serves them the same way.
+
+use std::fs::{self, File};
+use std::time::Duration;
+
+use anyhow::ensure;
+use rayos_kernel::base::digest::{Hex, sha256};
+use rayos_sim::programs;
+use rayos_tests::lab::guest::Guest;
+use rayos_tests::lab::server::Server;
+use rayos_tests::lab::{GUEST, HOST, Lab};
+use serde_json::{Value, json};
+use xtask::qemu::devices::{Device, Role};
+
+const WITHIN: Duration = Duration::from_secs(60);
+const MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
+const INDEX: &str = "application/vnd.oci.image.index.v1+json";
+const TOKEN: &str = "Authorization: Bearer correct-horse";
+
+fn digest(bytes: &[u8]) -> String {
+    format!("sha256:{}", Hex(&sha256(&[bytes])))
+}
+
+fn path(lab: &Lab, name: &str) -> String {
+    lab.scratch().path().join(name).display().to_string()
+}
+
+fn curl(lab: &Lab, arguments: &[&str]) -> anyhow::Result<String> {
+    lab.run(
+        "curl",
+        &[&["-sS", "--fail-with-body", "--noproxy", "*"], arguments].concat(),
+    )
+}
+
+fn put(lab: &Lab, url: &str, header: &str, bytes: &[u8]) -> anyhow::Result<String> {
+    let file = path(lab, "upload");
+    fs::write(&file, bytes)?;
+    curl(lab, &["-T", &file, "-H", header, url])
+}
+
+/// Pushes a blob, or a manifest if there is a tag; gives its descriptor.
+fn push(lab: &Lab, tag: Option<&str>, kind: &str, bytes: &[u8]) -> anyhow::Result<Value> {
+    let base = format!("http://{HOST}:5000/v2/team/dial");
+    match tag {
+        Some(tag) => put(
+            lab,
+            &format!("{base}/manifests/{tag}"),
+            &format!("Content-Type: {kind}"),
+            bytes,
+        )?,
+        None => {
+            let url = curl(
+                lab,
+                &[
+                    "-XPOST",
+                    "-w%header{location}",
+                    &format!("{base}/blobs/uploads/"),
+                ],
+            )?;
+            put(
+                lab,
+                &format!("{url}&digest={}", digest(bytes)),
+                "Content-Type: application/octet-stream",
+                bytes,
+            )?
+        }
+    };
+    Ok(json!({"mediaType": kind, "digest": digest(bytes), "size": bytes.len()}))
+}
+
+fn push_image(lab: &Lab, tag: &str, kind: &str, bytes: &[u8]) -> anyhow::Result<Value> {
+    let config = push(lab, None, "application/vnd.wasm.config.v0+json", b"{}")?;
+    let layer = push(lab, None, kind, bytes)?;
+    let manifest =
+        json!({"schemaVersion": 2, "mediaType": MANIFEST, "config": config, "layers": [layer]});
+    push(lab, Some(tag), MANIFEST, manifest.to_string().as_bytes())
+}
+
+/// Changes a blob behind the registry's back.
+fn tamper(lab: &Lab, digest: &str, change: fn(&mut Vec<u8>)) -> anyhow::Result<()> {
+    let hex = digest.trim_start_matches("sha256:");
+    let file = path(
+        lab,
+        &format!("docker/registry/v2/blobs/sha256/{}/{hex}/data", &hex[..2]),
+    );
+    let mut bytes = fs::read(&file)?;
+    change(&mut bytes);
+    Ok(fs::write(file, bytes)?)
+}
+
+fn expect(guest: &mut Guest, line: &str, text: &str) -> anyhow::Result<()> {
+    let (_, said) = guest.attempt(&format!("containers {line}"))?;
+    ensure!(said.contains(text), "{line}: {said}");
+    Ok(())
+}
+
+fn start_servers(lab: &Lab) -> anyhow::Result<[Server; 2]> {
+    let (config, root) = (path(lab, "registry.yml"), path(lab, ""));
+    fs::write(
+        &config,
+        format!(
+            "version: 0.1\nstorage: {{filesystem: {{rootdirectory: '{root}'}}}}\nhttp: {{addr: '{HOST}:5000'}}\n"
+        ),
+    )?;
+    let mut registry = Server::start(lab, "registry", "docker-registry", ["serve", &config])?;
+    let record = format!("--address=/registry.test/{HOST}");
+    let mut names = Server::start(
+        lab,
+        "names",
+        "dnsmasq",
+        [
+            "--no-daemon",
+            "--no-resolv",
+            "--conf-file=/dev/null",
+            &record,
+        ],
+    )?;
+    registry.expect("listening on", WITHIN)?;
+    names.expect("started", WITHIN)?;
+    Ok([registry, names])
+}
+
+fn pull(lab: &Lab, guest: &mut Guest, module: &[u8]) -> anyhow::Result<()> {
+    let mut entry = push_image(lab, "1", "application/wasm", module)?;
+    push_image(
+        lab,
+        "linux",
+        "application/vnd.oci.image.layer.v1.tar",
+        b"tar",
+    )?;
+    entry["platform"] = json!({"architecture": "wasm", "os": "wasip1"});
+    let index = json!({"schemaVersion": 2, "mediaType": INDEX, "manifests": [entry]});
+    push(lab, Some("all"), INDEX, index.to_string().as_bytes())?;
+    let image = "registry.test:5000/team/dial";
+    let pinned = entry["digest"].as_str().unwrap_or_default();
+    let stored = digest(module).replace(':', " ");
+    guest.ask(&format!(
+        "containers create {image}:1 --connect registry.test:5000"
+    ))?;
+    expect(guest, "exec dial registry.test 5000", "200 OK")?;
+    expect(guest, &format!("pull {image}:all"), &stored)?;
+    expect(guest, &format!("pull {image}@{pinned}"), &stored)?;
+    expect(guest, &format!("pull {image}:2"), "404")?;
+    expect(guest, &format!("pull {image}:linux"), "not a WebAssembly")?;
+    tamper(lab, &digest(module), |bytes| bytes[100_000] ^= 1)?;
+    expect(guest, &format!("pull {image}:1"), "program does not match")?;
+    tamper(lab, pinned, |bytes| bytes.push(b' '))?;
+    expect(
+        guest,
+        &format!("pull {image}@{pinned}"),
+        "manifest does not match",
+    )
+}
+
+fn serve(lab: &Lab, guest: &mut Guest, module: &[u8]) -> anyhow::Result<()> {
+    let (node, file) = (format!("http://{GUEST}"), path(lab, "served"));
+    let url = format!("{node}/v2/team/dial/blobs/{}", digest(module));
+    ensure!(curl(lab, &["-o", &file, &url]).is_err());
+    curl(lab, &["-H", TOKEN, "-o", &file, &url])?;
+    ensure!(fs::read(file)? == module);
+    put(lab, &format!("{node}/secrets/own"), TOKEN, b"correct-horse")?;
+    expect(
+        guest,
+        &format!("pull {GUEST}:80/team/dial:1 copy --token own"),
+        "stored copy",
+    )?;
+    let upload = || put(lab, &format!("{node}/images/more"), TOKEN, module);
+    upload()?;
+    guest.ask("cap standing api none")?;
+    ensure!(upload().is_err_and(|error| error.to_string().contains("permission denied")));
+    Ok(())
+}
+
+#[test]
+fn an_image_is_pulled_only_if_it_matches_its_digest() -> anyhow::Result<()> {
+    let lab = Lab::new()?;
+    let _servers = start_servers(&lab)?;
+    let mut module = programs::compile("dial").map_err(anyhow::Error::msg)?;
+    // A custom section of 256 KiB makes it larger than the buffers on its way.
+    module.extend([0, 0x80, 0x80, 0x10]);
+    module.extend((0..1 << 18).map(|index| (index % 251) as u8));
+    let disk = path(&lab, "disk.img");
+    File::create(&disk)?.set_len(64 << 20)?;
+    let shape = lab.shape().setting("token=correct-horse");
+    let mut guest = Guest::boot(&shape.virtio(Device::new("disk0", Role::Disk(disk.into()))))?;
+    guest.lay_out()?;
+    pull(&lab, &mut guest, &module)?;
+    serve(&lab, &mut guest, &module)?;
+    guest.is_well()
+}
