@@ -112,3 +112,11 @@ pub fn setting(name: &str, code: &[u8]) -> String {
     let digest: String = digest.iter().map(|byte| format!("{byte:02x}")).collect();
     format!("{name}={digest}")
 }
+
+/// The one setting for several compiled programs.
+pub fn trust_all(programs: &[Compiled]) -> String {
+    let digests = programs
+        .iter()
+        .map(|it| it.setting.trim_start_matches("native="));
+    format!("native={}", digests.collect::<Vec<_>>().join(","))
+}

@@ -7,6 +7,7 @@ pub mod compile;
 pub mod deadline;
 pub mod delegate;
 pub mod doctor;
+pub mod examples;
 pub mod exec;
 pub mod flash;
 pub mod guest;

@@ -6,7 +6,12 @@ use std::thread::JoinHandle;
 
 /// Gives these bytes to the first who asks; the port, and the thread that does it.
 pub fn serve_once(bytes: Vec<u8>) -> anyhow::Result<(u16, JoinHandle<()>)> {
-    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
+    serve_once_at(Ipv4Addr::LOCALHOST, bytes)
+}
+
+/// The same at another address of this host.
+pub fn serve_once_at(address: Ipv4Addr, bytes: Vec<u8>) -> anyhow::Result<(u16, JoinHandle<()>)> {
+    let listener = TcpListener::bind((address, 0))?;
     let port = listener.local_addr()?.port();
     let serving = std::thread::spawn(move || {
         let Ok((mut stream, _)) = listener.accept() else {

@@ -55,7 +55,7 @@ limits! {
     /// Bytes of the heap: a quarter of the memory, but 24 MiB where that is no more than 3/8.
     HEAP_BYTES_MAX = 1 << 30;
     /// Compiled programs that a setting allows; the node's own compiler serves all others.
-    NATIVE_PROGRAMS_MAX = 4;
+    NATIVE_PROGRAMS_MAX = 24;
     /// Areas for programs: memory, stack and code of 128 containers, and some more.
     PROGRAM_AREAS_MAX = 512;
     /// Bytes of a thread's name.
@@ -141,7 +141,7 @@ limits! {
     /// Flows that one tenant begins, so that all seven together leave room for others.
     FLOWS_TENANT_MAX = 128;
     /// Ports opened by services.
-    FIREWALL_OFFERS_MAX = 128;
+    FIREWALL_OFFERS_MAX = 256;
 
     /// Interfaces: the loopback, one a port for the kernel, one a tenant.
     INTERFACES_MAX = 1 + NETWORK_PORTS_MAX + TENANTS_MAX;
@@ -200,8 +200,8 @@ limits! {
     TCP_HALF_OPEN_MAX = 256;
     /// Ended connections that are remembered against late segments; the oldest make room.
     TCP_TIME_WAIT_MAX = 1024;
-    /// Ports of this machine that take TCP connections.
-    TCP_LISTENERS_MAX = 32;
+    /// Ports of this machine that take TCP connections: one for each container, and 32 more.
+    TCP_LISTENERS_MAX = 160;
     /// Servers that hear of their own connections: the store, the load balancers, the mesh.
     TCP_AUDIENCES_MAX = 3;
     /// A piece of a connection's buffer; an idle connection has none.

@@ -7,6 +7,7 @@ pub mod framed;
 mod frames;
 pub mod history;
 mod host;
+pub mod hostile;
 pub mod life;
 mod machine;
 mod offload;

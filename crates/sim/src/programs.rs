@@ -6,7 +6,7 @@ macro_rules! programs {
 
 /// Their names and texts.
 pub const ALL: &[(&str, &str)] =
-    programs!["count" "deep" "hello" "random" "sleep" "spin" "trap" "web"];
+    programs!["cgi" "count" "deep" "hello" "random" "sleep" "spin" "trap" "web"];
 
 pub fn compile(name: &str) -> Result<Vec<u8>, String> {
     let mut all = ALL.iter();

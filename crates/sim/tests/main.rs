@@ -10,6 +10,8 @@ mod dhcp_network;
 mod files;
 mod framed;
 mod gate;
+mod handler;
+mod hostile;
 mod interactive;
 mod joining;
 mod json;

@@ -76,7 +76,7 @@ fn a_program_that_only_calls_its_surroundings_gives_its_core_back() {
     }
 }
 
-fn world(
+pub fn world(
     arguments: Vec<String>,
     environment: Vec<String>,
     ports: usize,

@@ -3,6 +3,7 @@
 //! It is there as long as its handle is; what runs in it is killed by its own handle, and a test that panics leaves
 //! nothing behind. Two laboratories do not see each other, so tests run side by side with the same addresses.
 
+pub mod containers;
 pub mod dhcp_server;
 pub mod guest;
 pub mod host;

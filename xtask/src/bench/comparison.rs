@@ -172,8 +172,9 @@ impl Outcome {
             "ratio": self.ratio(),
             "contenders": [contender(&self.ours), contender(&self.peer)],
         });
-        let (key, bound) = self.promise.as_json();
-        document[key] = bound.into();
+        if let Some((key, bound)) = self.promise.as_json() {
+            document[key] = bound.into();
+        }
         document
     }
 }

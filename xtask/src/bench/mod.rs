@@ -2,6 +2,7 @@
 
 mod boot;
 mod comparison;
+mod containers;
 mod disk;
 mod guest;
 mod host;
@@ -45,6 +46,8 @@ pub struct Options {
 enum Name {
     /// Boot time: from starting QEMU to the prompt
     Boot,
+    /// Containers: cold start, requests, CoreMark and memory beside Wasmtime and native processes
+    Containers,
     /// Disk: sequential, random and synchronous reads and writes
     Disk,
     /// Shell: answers to typed keys, with and without a busy core beside it
@@ -65,6 +68,7 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
     doctor::provide(&[Purpose::Benchmarks])?;
     let bench = match options.name {
         Name::Boot => boot::bench()?,
+        Name::Containers => containers::bench()?,
         Name::Disk => disk::bench()?,
         Name::Keys => keys::bench()?,
         Name::Mesh => mesh::bench()?,

@@ -7,6 +7,7 @@ use serde_json::Value;
 pub enum Unit {
     /// Seconds.
     Time,
+    Bytes,
     BytesPerSecond,
     /// So many of these a second.
     PerSecond(&'static str),
@@ -20,6 +21,7 @@ impl Unit {
         match self {
             Unit::Time if value < 0.01 => format!("{:.0}us", value * 1e6),
             Unit::Time => format!("{:.1}ms", value * 1000.0),
+            Unit::Bytes => format!("{:.0}KiB", value / 1024.0),
             Unit::BytesPerSecond => format!("{:.1}MB/s", value / 1e6),
             Unit::PerSecond(what) => format!("{value:.0} {what}/s"),
             Unit::InstructionsPer(what) => format!("{value:.0} a {what}"),
@@ -30,6 +32,7 @@ impl Unit {
     pub fn key_ending(self) -> &'static str {
         match self {
             Unit::Time => "_us",
+            Unit::Bytes => "_bytes",
             Unit::BytesPerSecond => "_bytes_per_s",
             Unit::PerSecond(_) => "_per_s",
             Unit::InstructionsPer(_) => "_instructions",
@@ -39,7 +42,9 @@ impl Unit {
     pub fn as_json(self, value: f64) -> Value {
         let whole = match self {
             Unit::Time => value * 1e6,
-            Unit::BytesPerSecond | Unit::PerSecond(_) | Unit::InstructionsPer(_) => value,
+            Unit::Bytes | Unit::BytesPerSecond | Unit::PerSecond(_) | Unit::InstructionsPer(_) => {
+                value
+            }
         };
         // No measured value is anywhere near the end of the numbers; a cast ends there instead of wrapping.
         Value::from(whole.round() as u64)
@@ -53,6 +58,8 @@ pub enum Promise {
     AtMost(f64),
     /// Of rates.
     AtLeast(f64),
+    /// The ratio is shown for information.
+    Nothing,
 }
 
 impl Promise {
@@ -60,15 +67,17 @@ impl Promise {
         let (text, is_kept) = match self {
             Promise::AtMost(bound) => (format!("at most {bound}"), ratio <= bound),
             Promise::AtLeast(bound) => (format!("at least {bound}"), ratio >= bound),
+            Promise::Nothing => return String::new(),
         };
         format!("{text} ({})", if is_kept { "kept" } else { "broken" })
     }
 
     /// The key and the number of a document.
-    pub fn as_json(self) -> (&'static str, f64) {
+    pub fn as_json(self) -> Option<(&'static str, f64)> {
         match self {
-            Promise::AtMost(bound) => ("ratio_max", bound),
-            Promise::AtLeast(bound) => ("ratio_min", bound),
+            Promise::AtMost(bound) => Some(("ratio_max", bound)),
+            Promise::AtLeast(bound) => Some(("ratio_min", bound)),
+            Promise::Nothing => None,
         }
     }
 }

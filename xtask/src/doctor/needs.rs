@@ -299,6 +299,13 @@ pub static NEEDS: &[Need] = &[
         remedy: |system| system.packages(&["haproxy"]),
     },
     Need {
+        name: "pip",
+        purposes: &[Purpose::Benchmarks],
+        serves: "fetches Zig and Wasmtime for the benchmark of containers",
+        probe: || version("pip", "--version", "pip "),
+        remedy: |system| system.packages(&["python3-pip"]),
+    },
+    Need {
         name: "wrk",
         purposes: &[Purpose::Benchmarks],
         serves: "asks web servers as fast as they answer",

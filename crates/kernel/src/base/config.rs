@@ -258,7 +258,7 @@ fn parse_digests(value: &str) -> Result<Vec<Digest, NATIVE_PROGRAMS_MAX>, &'stat
     let mut digests = Vec::new();
     for digest in value.split(',') {
         let added = digests.push(parse_digest(digest)?);
-        added.map_err(|_| "at most 4 programs can be named")?;
+        added.map_err(|_| "at most 24 programs can be named")?;
     }
     Ok(digests)
 }

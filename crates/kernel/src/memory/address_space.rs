@@ -205,6 +205,8 @@ pub struct Translation {
     pub physical: u64,
     pub is_writable: bool,
     pub is_executable: bool,
+    /// The page was written through this address.
+    pub is_dirty: bool,
     /// From `physical` to the end of its page.
     pub bytes_left: u64,
 }
@@ -233,6 +235,7 @@ pub fn translate(address: u64) -> Option<Translation> {
                 physical,
                 is_writable,
                 is_executable,
+                is_dirty: flags.contains(Flags::DIRTY),
                 bytes_left: bytes - offset,
             });
         }

@@ -4,19 +4,16 @@
 //! by their names.
 
 use super::address_space::Protection;
+use super::instances::Creator;
 use super::programs::{provide, release, reserve};
 use crate::base::digest::{Digest, sha256};
-use alloc::boxed::Box;
 use alloc::sync::Arc;
-use core::ops::Range;
 use core::ptr::null_mut;
 use raw_cpuid::CpuId;
-use wasmtime::{Config, Engine, Error, Module, StackCreator, StackMemory};
+use wasmtime::{Config, Engine, Error, Module};
 
 /// What a program's own calls may take of its stack; the rest is for the kernel's functions and interrupts.
 const OWN_STACK_PART: usize = 2;
-/// Below a stack, so that nothing else is hit.
-const STACK_GUARD_BYTES: u64 = 64 << 10;
 
 /// An engine whose programs have stacks of that size. The settings are those of `crates/compiler`.
 pub fn engine(stack_bytes: usize) -> Result<Engine, Error> {
@@ -28,7 +25,8 @@ pub fn engine(stack_bytes: usize) -> Result<Engine, Error> {
         .wasm_backtrace_max_frames(None)
         .async_stack_size(stack_bytes)
         .max_wasm_stack(stack_bytes / OWN_STACK_PART)
-        .with_host_stack(Arc::new(Stacks));
+        .with_host_stack(Arc::new(Creator))
+        .with_host_memory(Arc::new(Creator));
     // SAFETY: no function that programs call has a floating point number as argument or result, and the answers about the
     // processor are its own.
     unsafe {
@@ -58,47 +56,6 @@ pub fn load(engine: &Engine, code: &[u8], trusted: &Digest) -> Result<Module, Er
     }
     // SAFETY: a compiler that is trusted has made it, and it has not changed since.
     unsafe { Module::deserialize(engine, code) }
-}
-
-struct Stacks;
-
-/// The stack of a call.
-struct Stack(Range<u64>);
-
-// SAFETY: each stack is an area of its own, all zeroes, with a guard below.
-unsafe impl StackCreator for Stacks {
-    fn new_stack(&self, size: usize, _: bool) -> Result<Box<dyn StackMemory>, Error> {
-        let size = size as u64;
-        let start = reserve(STACK_GUARD_BYTES + size).map_err(failed)?;
-        let stack = Stack(start + STACK_GUARD_BYTES..start + STACK_GUARD_BYTES + size);
-        provide(stack.0.start, size, Protection::Write).map_err(failed)?;
-        Ok(Box::new(stack))
-    }
-}
-
-fn failed(error: super::MemoryError) -> Error {
-    Error::msg(alloc::format!("{error}"))
-}
-
-// SAFETY: the range stays mapped until the stack is dropped.
-unsafe impl StackMemory for Stack {
-    fn top(&self) -> *mut u8 {
-        self.0.end as *mut u8
-    }
-
-    fn range(&self) -> Range<usize> {
-        self.0.start as usize..self.0.end as usize
-    }
-
-    fn guard_range(&self) -> Range<*mut u8> {
-        (self.0.start - STACK_GUARD_BYTES) as *mut u8..self.0.start as *mut u8
-    }
-}
-
-impl Drop for Stack {
-    fn drop(&mut self) {
-        release(self.0.start - STACK_GUARD_BYTES);
-    }
 }
 
 const WRITABLE: u32 = 2;

@@ -14,7 +14,11 @@ use super::owner::{Memory, with};
 use crate::base::fixed::Vec;
 use crate::base::metric::Usage;
 use crate::base::sync::IrqLock;
-use crate::limits::PROGRAM_AREAS_MAX;
+use crate::limits::{CORES_MAX, PROGRAM_AREAS_MAX};
+use core::ops::Range;
+use core::sync::atomic::{AtomicU64, Ordering::SeqCst};
+use spin::Once;
+use x86_64::instructions::{interrupts, tlb};
 
 /// Pages that are mapped while everybody else waits for the memory's lock.
 const PAGES_A_TURN: u64 = 64;
@@ -31,6 +35,11 @@ static AREAS: IrqLock<Areas> = IrqLock::new(Areas {
     high_water: 0,
     refused: 0,
 });
+
+/// How often pages of programs have changed, and how many of those changes each core knows.
+static CHANGES: AtomicU64 = AtomicU64::new(0);
+static CHANGES_SEEN: [AtomicU64; CORES_MAX] = [const { AtomicU64::new(0) }; CORES_MAX];
+static CORE_INDEX: Once<fn() -> usize> = Once::new();
 
 impl Areas {
     fn reserve(&mut self, bytes: u64) -> Option<u64> {
@@ -79,7 +88,7 @@ pub(super) fn provide(start: u64, bytes: u64, protection: Protection) -> Result<
         });
         provided.unwrap_or(Err(MemoryError::NoUsableMemory))?;
     }
-    forget_translations();
+    on_changed();
     Ok(())
 }
 
@@ -95,25 +104,47 @@ pub(super) fn release(start: u64) {
     let Some((_, bytes)) = area else {
         return;
     };
-    let mut next = start;
-    while next < start + bytes {
+    withdraw(start..start + bytes);
+    // Only now may others get the addresses.
+    AREAS.with(|areas| areas.list.retain(|(other, _)| *other != start));
+}
+
+/// Frees the memory of some pages of the caller's area.
+pub(super) fn withdraw(pages: Range<u64>) {
+    let mut next = pages.start;
+    while next < pages.end {
         with(|memory| {
             let Memory { frames, space, .. } = memory;
             for _ in 0..PAGES_A_TURN {
-                if let Some(frame) = space.take_next(&mut next, start + bytes) {
+                if let Some(frame) = space.take_next(&mut next, pages.end) {
                     frames.free(frame, 1, Purpose::Programs);
                 }
             }
         });
     }
-    forget_translations();
-    // Only now may others get the addresses.
-    AREAS.with(|areas| areas.list.retain(|(other, _)| *other != start));
+    on_changed();
 }
 
-/// Has this core look at the page tables again before it uses programs' memory.
+fn on_changed() {
+    CHANGES.fetch_add(1, SeqCst);
+    forget_translations();
+}
+
+/// Tells cores apart from now on; until then, translations are forgotten every time.
+pub fn set_core_index(index: fn() -> usize) {
+    CORE_INDEX.call_once(|| index);
+}
+
+/// Has this core look at the page tables again before it uses programs' memory, if they have changed.
 pub fn forget_translations() {
-    x86_64::instructions::tlb::flush_all();
+    // The thread must stay on its core meanwhile.
+    interrupts::without_interrupts(|| {
+        let changes = CHANGES.load(SeqCst);
+        let seen = CORE_INDEX.get().map(|index| &CHANGES_SEEN[index()]);
+        if seen.is_none_or(|seen| seen.swap(changes, SeqCst) != changes) {
+            tlb::flush_all();
+        }
+    });
 }
 
 pub(super) fn usage() -> Usage {

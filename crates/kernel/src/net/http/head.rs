@@ -80,6 +80,17 @@ fn bounded(length: usize, bytes: &[u8]) -> Result<usize, Problem> {
 
 /// Reads a head that `find_end` has found whole.
 pub fn parse(bytes: &[u8]) -> Result<RequestHead<'_>, Problem> {
+    let head = parse_head(bytes)?;
+    // The service says how long a file may be.
+    let is_file = head.method == Method::Put;
+    match head.framing {
+        Framing::Length(length) if length > HTTP_BODY_BYTES_MAX && !is_file => Err(BODY_TOO_LONG),
+        _ => Ok(head),
+    }
+}
+
+/// The same, whatever the length of the body.
+pub fn parse_head(bytes: &[u8]) -> Result<RequestHead<'_>, Problem> {
     let mut room = [const { MaybeUninit::<Header<'_>>::uninit() }; HTTP_HEADERS_MAX];
     let mut parsed = httparse::Request::new(&mut []);
     match parsed.parse_with_uninit_headers(bytes, &mut room) {
@@ -332,7 +343,6 @@ impl<'a> Fields<'a> {
     }
 
     fn framing(&self, method: Method, is_version_1_1: bool) -> Result<Framing, Problem> {
-        // The service says how long a file may be.
         let is_file = method == Method::Put;
         match (self.is_chunked, self.length) {
             (true, None) if is_file => Err(problem(
@@ -342,7 +352,6 @@ impl<'a> Fields<'a> {
             (true, Some(_)) => Err(TWO_LENGTHS),
             (true, None) if !is_version_1_1 => Err(malformed("HTTP/1.0 has no chunks")),
             (true, None) => Ok(Framing::Chunked),
-            (false, Some(length)) if length > HTTP_BODY_BYTES_MAX && !is_file => Err(BODY_TOO_LONG),
             (false, None | Some(0)) => Ok(Framing::None),
             (false, Some(length)) => Ok(Framing::Length(length)),
         }

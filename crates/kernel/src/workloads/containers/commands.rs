@@ -20,7 +20,7 @@ pub const ROWS: Rows = &[command(
     Group::Workloads,
     "containers",
     "run WebAssembly programs",
-    "IMAGE is a program that was stored with pull or by HTTP, or a .wasm file of the exchange partition, built for wasm32-wasip1. Options of run: --name NAME, --port PORT (may be repeated), --env NAME=VALUE, --volume FOLDER:PATH, --health PATH|tcp, --memory SIZE, --cpu SHARE, --restart never|on-failure|always, and -- before the program's own arguments.",
+    "IMAGE is a program that was stored with pull or by HTTP, or a .wasm file of the exchange partition, built for wasm32-wasip1. Options of run: --name NAME, --port PORT (may be repeated), --handler cgi, --env NAME=VALUE, --volume FOLDER:PATH, --health PATH|tcp, --memory SIZE, --cpu SHARE, --restart never|on-failure|always, and -- before the program's own arguments.",
     actions! {
         "list" [] "list containers", LOOK, look(list);
         "run" [required("IMAGE", Word::File), any_number_of("OPTION", Word::Phrase(offer))]
@@ -52,6 +52,7 @@ fn offer(words: &[&str], offer: &mut dyn FnMut(&'static str)) {
         Some(&"--restart") => ["never", "on-failure", "always"]
             .into_iter()
             .for_each(offer),
+        Some(&"--handler") => offer("cgi"),
         Some(last) if OPTIONS.contains(last) => {}
         _ => OPTIONS.into_iter().for_each(offer),
     }

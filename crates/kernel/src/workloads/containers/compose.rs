@@ -154,6 +154,7 @@ impl Service {
                 };
                 return self.add("--restart", policy.into());
             }
+            ("x-handler", []) => "--handler",
             ("ports", []) => "--port",
             ("environment", []) => "--env",
             ("volumes", []) => "--volume",

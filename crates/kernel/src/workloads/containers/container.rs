@@ -89,6 +89,8 @@ pub struct Container {
     pub printed: Printed,
     /// When it goes on at the latest; `None` while only news lets it.
     pub due: Option<Instant>,
+    /// It has used its share of a core until then, whatever news there is.
+    throttled_until: Instant,
     pub started: Instant,
     pub restarts: u32,
     /// Restarts that followed each other soon.
@@ -127,6 +129,7 @@ impl Container {
             links: Links::default(),
             printed: Printed::default(),
             due: Some(now),
+            throttled_until: now,
             started: now,
             restarts: 0,
             tries: 0,
@@ -166,6 +169,7 @@ impl Container {
         self.busy = self.busy.plus(took);
         self.burst = match turn {
             Turn::Spent => self.burst.plus(took),
+            Turn::Waits(Some(until)) if until <= now => self.burst.plus(took),
             _ => Duration::ZERO,
         };
         self.memory_bytes = instance.memory_bytes();
@@ -174,9 +178,10 @@ impl Container {
         // Whoever uses less than a whole core pauses after each slice.
         let share = self.settings.cpu_percent;
         let pause = Duration::from_nanos(took.as_nanos() * (100 - share) / share);
+        self.throttled_until = now + pause;
         self.due = match turn {
-            Turn::Spent => Some(now + pause),
-            Turn::Waits(_) if has_printed => Some(now + pause),
+            Turn::Spent => Some(now),
+            Turn::Waits(_) if has_printed => Some(now),
             Turn::Waits(until) => until,
             Turn::Exited(0) => return self.end(now, State::Exited, format_args!("exited")),
             Turn::Exited(code) => {
@@ -303,9 +308,14 @@ impl Container {
         self.burst >= BURST
     }
 
+    fn next_slice(&self) -> Option<Instant> {
+        self.due.map(|due| due.max(self.throttled_until))
+    }
+
     /// Takes the program out if it is to run now.
     pub fn take_due(&mut self, now: Instant) -> Option<Box<Instance>> {
-        let is_due = self.state == State::Running && self.due.is_some_and(|due| due <= now);
+        let is_due =
+            self.state == State::Running && self.next_slice().is_some_and(|due| due <= now);
         match core::mem::replace(&mut self.body, Body::Gone) {
             Body::Here(instance) if is_due => Some(instance),
             body => {
@@ -320,10 +330,13 @@ impl Container {
             (_, Body::Away(answer)) => answer.has_come().then_some(Instant::ZERO),
             _ if self.lacks_volume => None,
             (State::Starting, _) => self.due.filter(|_| self.program.is_some()),
-            (State::Running, _) if self.settings.health.is_some() => {
-                self.due.into_iter().chain(self.probe.next_deadline()).min()
-            }
-            (State::Running | State::Restarting, _) => self.due,
+            (State::Running, _) if self.settings.health.is_some() => self
+                .next_slice()
+                .into_iter()
+                .chain(self.probe.next_deadline())
+                .min(),
+            (State::Running, _) => self.next_slice(),
+            (State::Restarting, _) => self.due,
             _ => None,
         }
     }

@@ -6,6 +6,7 @@ use crate::base::digest::Digest;
 use crate::workloads::wasi::{Arguments, EXIT, Function, IMPORTS, MODULE, Stop, World};
 use alloc::boxed::Box;
 use alloc::string::ToString;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::fmt;
 use wasmi::{
@@ -24,12 +25,14 @@ const DEPTH_MAX: usize = 10_000;
 /// Of WebAssembly.
 const PAGE_BYTES: u64 = 64 << 10;
 
+#[derive(Clone)]
 pub struct Program {
-    engine: Engine,
+    linker: Arc<Linker<Inside>>,
     module: Module,
 }
 
 struct Instance {
+    program: Program,
     store: Store<Inside>,
     next: Next,
 }
@@ -44,7 +47,7 @@ struct Inside {
 }
 
 enum Next {
-    Begin(Module),
+    Begin,
     /// Its last slice was over.
     GoOn(ResumableCallOutOfFuel),
     /// A function that it has called has not answered yet.
@@ -89,7 +92,8 @@ impl Program {
             matches!(module.get_export("memory"), Some(ExternType::Memory(_))),
             matches!(module.get_export("_start"), Some(ExternType::Func(_))),
         )?;
-        Ok(Self { engine, module })
+        let linker = Arc::new(linker(&engine).map_err(|error| error.to_string())?);
+        Ok(Self { linker, module })
     }
 }
 
@@ -114,20 +118,27 @@ impl Code for Program {
             .table_elements(TABLE_ELEMENTS_MAX)
             .tables(TABLES_MAX)
             .build();
-        let mut store = Store::new(
-            &self.engine,
-            Inside {
-                world,
-                memory: None,
-                limits,
-                waiting: None,
-                stop: None,
-            },
-        );
-        store.limiter(|inside| &mut inside.limits);
-        let next = Next::Begin(self.module.clone());
-        Ok(Box::new(Instance { store, next }))
+        Ok(instance(self.clone(), world, limits))
     }
+}
+
+fn instance(program: Program, world: World, limits: StoreLimits) -> Box<dyn Running> {
+    let mut store = Store::new(
+        program.module.engine(),
+        Inside {
+            world,
+            memory: None,
+            limits,
+            waiting: None,
+            stop: None,
+        },
+    );
+    store.limiter(|inside| &mut inside.limits);
+    Box::new(Instance {
+        program,
+        store,
+        next: Next::Begin,
+    })
 }
 
 fn linker(engine: &Engine) -> Result<Linker<Inside>, Error> {
@@ -205,15 +216,20 @@ impl Running for Instance {
             Err(error) => Turn::Failed(error.to_string()),
         }
     }
+
+    fn renew(self: Box<Self>) -> Box<dyn Running> {
+        let Inside { world, limits, .. } = self.store.into_data();
+        instance(self.program, world, limits)
+    }
 }
 
 impl Instance {
     /// Calls the program's entry.
-    fn begin(&mut self, module: &Module) -> Result<ResumableCall, Error> {
+    fn begin(&mut self) -> Result<ResumableCall, Error> {
         let store = &mut self.store;
         // What runs before the program's entry cannot wait, and has one slice for all of it.
         store.set_fuel(SLICE_FUEL)?;
-        let linker = linker(store.engine())?;
+        let Program { linker, module } = &self.program;
         let instance = linker.instantiate_and_start(&mut *store, module)?;
         store.data_mut().memory = instance.get_memory(&*store, "memory");
         let entry = instance.get_func(&*store, "_start");
@@ -224,7 +240,7 @@ impl Instance {
 
     fn go_on(&mut self) -> Result<Turn, Error> {
         let mut called = match core::mem::replace(&mut self.next, Next::Nothing) {
-            Next::Begin(module) => self.begin(&module)?,
+            Next::Begin => self.begin()?,
             Next::GoOn(call) => {
                 let fuel = SLICE_FUEL.max(call.required_fuel());
                 self.store.set_fuel(fuel)?;

@@ -26,7 +26,12 @@ impl Links {
             {
                 is_news = true;
                 match connections.open(index) {
-                    Some(place) => self.0.push((place, stream)),
+                    Some(place) => {
+                        if let Ok(connection) = connections.get(place) {
+                            connection.ends = streams.remote(stream).map(|it| (it.address, *port));
+                        }
+                        self.0.push((place, stream));
+                    }
                     None => streams.release(stream),
                 }
             }

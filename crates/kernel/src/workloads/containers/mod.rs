@@ -12,6 +12,7 @@ mod compose;
 mod container;
 mod file_work;
 mod follow;
+mod handler;
 mod image_commands;
 mod images;
 mod interpreted;
@@ -81,6 +82,10 @@ counters! {
         slices,
         /// Containers refused because a limit was reached.
         refused,
+        /// HTTP requests that handlers have answered.
+        requests_answered,
+        /// HTTP requests to handlers that were refused, or whose program failed.
+        requests_failed,
     }
 }
 

@@ -6,10 +6,11 @@
 use super::compiler;
 use super::program::{Code, Running, TABLE_ELEMENTS_MAX, TABLES_MAX, Trouble, Turn, ask, check};
 use super::{sections, slices};
+use crate::arch::core_local;
 use crate::base::digest::{Digest, Hex, sha256};
 use crate::memory::free_bytes;
 use crate::memory::native::{engine, load};
-use crate::memory::programs::forget_translations;
+use crate::memory::programs::{forget_translations, set_core_index};
 use crate::workloads::wasi::{Arguments, EXIT, Function, IMPORTS, MODULE, Stop, World};
 use alloc::boxed::Box;
 use alloc::format;
@@ -61,11 +62,14 @@ pub struct Program {
 }
 
 struct Instance {
+    ready: InstancePre<Inside>,
+    memory_bytes_max: usize,
     /// `None` only while it runs.
     world: Option<Box<World>>,
     shared: Arc<Mutex<Shared>>,
-    /// The call of its entry; `None` once it has ended.
+    /// The call of its entry; `None` before it has begun, and once it has ended.
     call: Option<Pin<Box<dyn Future<Output = wasmtime::Result<()>> + Send>>>,
+    has_begun: bool,
 }
 
 /// What the call's own part of an instance leaves to the other one.
@@ -108,6 +112,7 @@ impl Program {
     }
 
     fn load(engine: &Engine, code: &[u8], digest: &Digest) -> wasmtime::Result<Self> {
+        set_core_index(core_local::index);
         forget_translations();
         let module = load(engine, code, digest)?;
         check(
@@ -161,16 +166,13 @@ impl Code for Program {
                 free >> 20
             ));
         }
-        let shared = Arc::<Mutex<Shared>>::default();
-        let inside = Inside {
-            shared: shared.clone(),
-            memory: None,
-            memory_bytes_max,
-        };
         Ok(Box::new(Instance {
             world: Some(Box::new(world)),
-            shared,
-            call: Some(Box::pin(call(self.ready.clone(), inside))),
+            ready: self.ready.clone(),
+            memory_bytes_max,
+            shared: Arc::default(),
+            call: None,
+            has_begun: false,
         }))
     }
 }
@@ -291,6 +293,14 @@ impl Running for Instance {
 
     fn run(&mut self) -> Turn {
         forget_translations();
+        if !core::mem::replace(&mut self.has_begun, true) {
+            let inside = Inside {
+                shared: self.shared.clone(),
+                memory: None,
+                memory_bytes_max: self.memory_bytes_max,
+            };
+            self.call = Some(Box::pin(call(self.ready.clone(), inside)));
+        }
         let Some(call) = &mut self.call else {
             return Turn::Exited(0);
         };
@@ -312,6 +322,14 @@ impl Running for Instance {
         };
         self.call = None;
         turn
+    }
+
+    fn renew(mut self: Box<Self>) -> Box<dyn Running> {
+        // As in `drop`.
+        forget_translations();
+        (self.call, self.has_begun) = (None, false);
+        *self.shared.lock() = Shared::default();
+        self
     }
 }
 

@@ -2,6 +2,7 @@
 //!
 //! There are two engines: one interprets, and starts at once; the other runs what the compiler has made of a program.
 
+use super::handler::Handler;
 use super::interpreted;
 /// For the tests of WebAssembly itself.
 pub use super::interpreted::engine as interpreter;
@@ -29,7 +30,12 @@ pub type Trouble = String;
 #[derive(Clone)]
 pub struct Program(Arc<dyn Code>);
 
-pub struct Instance(Box<dyn Running>);
+pub struct Instance(Kind);
+
+enum Kind {
+    Plain(Box<dyn Running>),
+    Handler(Box<Handler>),
+}
 
 /// A program as an engine has it.
 pub(super) trait Code: Send + Sync {
@@ -45,6 +51,8 @@ pub(super) trait Running: Send {
     fn world_mut(&mut self) -> &mut World;
     fn memory_bytes(&self) -> usize;
     fn run(&mut self) -> Turn;
+    /// Ends it, and gives its world to a new instance that has not begun yet.
+    fn renew(self: Box<Self>) -> Box<dyn Running>;
 }
 
 /// How a slice has ended.
@@ -103,23 +111,38 @@ impl Program {
 
     /// An instance that has not begun yet. Its memory grows to `memory_bytes` at most.
     pub fn start(&self, world: World, memory_bytes: usize) -> Result<Instance, Trouble> {
-        self.0.start(world, memory_bytes).map(Instance)
+        Ok(Instance(Kind::Plain(self.0.start(world, memory_bytes)?)))
+    }
+
+    /// An HTTP server at the world's ports that runs the program once for each request.
+    pub fn serve(&self, world: World, memory_bytes: usize) -> Result<Instance, Trouble> {
+        let handler = Handler::new(self.0.start(world, memory_bytes)?);
+        Ok(Instance(Kind::Handler(Box::new(handler))))
     }
 }
 
 impl Instance {
     pub fn world_mut(&mut self) -> &mut World {
-        self.0.world_mut()
+        match &mut self.0 {
+            Kind::Plain(it) => it.world_mut(),
+            Kind::Handler(it) => it.world_mut(),
+        }
     }
 
     /// What its memory has grown to.
     pub fn memory_bytes(&self) -> usize {
-        self.0.memory_bytes()
+        match &self.0 {
+            Kind::Plain(it) => it.memory_bytes(),
+            Kind::Handler(it) => it.memory_bytes(),
+        }
     }
 
     /// Lets it run until its slice is over or it has to wait.
     pub fn run(&mut self) -> Turn {
-        self.0.run()
+        match &mut self.0 {
+            Kind::Plain(it) => it.run(),
+            Kind::Handler(it) => it.run(),
+        }
     }
 }
 

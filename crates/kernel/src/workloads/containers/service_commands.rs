@@ -101,6 +101,7 @@ fn exec(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Fa
     settings.name = free_name(containers, &settings.name).ok_or("too many programs run there")?;
     settings.restart = Restart::Never;
     settings.ports.clear();
+    settings.is_handler = false;
     settings.health = None;
     Ok(Then::wait(LIMIT, async move |mut cx| {
         let name = settings.name.clone();

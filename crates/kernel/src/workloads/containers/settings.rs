@@ -15,9 +15,10 @@ use alloc::vec::Vec;
 /// By which a program's memory may grow unless somebody says otherwise.
 const GROWTH_USUAL: usize = 4 << 20;
 
-pub const OPTIONS: [&str; 9] = [
+pub const OPTIONS: [&str; 10] = [
     "--name",
     "--port",
+    "--handler",
     "--env",
     "--volume",
     "--health",
@@ -58,6 +59,8 @@ pub struct Settings {
     /// Its program, whatever the image is called by now.
     pub digest: Digest,
     pub ports: Vec<u16>,
+    /// The node speaks HTTP at its ports, and runs the program for each request.
+    pub is_handler: bool,
     pub environment: Vec<String>,
     /// Volumes, with the paths where the program finds them.
     pub volumes: Vec<(Name, String)>,
@@ -78,6 +81,7 @@ impl Settings {
             image: image.into(),
             digest: Digest::default(),
             ports: Vec::new(),
+            is_handler: false,
             environment: Vec::new(),
             volumes: Vec::new(),
             health: None,
@@ -87,6 +91,9 @@ impl Settings {
             restart: Restart::Never,
         };
         settings.change(words, &OPTIONS)?;
+        if settings.is_handler && settings.ports.is_empty() {
+            return Err(Failure::malformed(format_args!("--handler needs a --port")));
+        }
         match settings.health.is_some() && settings.ports.is_empty() {
             true => Err(Failure::malformed(format_args!("--health needs a --port"))),
             false => Ok(settings),
@@ -143,6 +150,9 @@ impl Settings {
         if let Some(question) = &self.health {
             add("--health", question.word().into());
         }
+        if self.is_handler {
+            add("--handler", "cgi".into());
+        }
         if self.memory_bytes > 0 {
             let value = match self.memory_bytes % 1024 {
                 0 => format!("{}K", self.memory_bytes / 1024),
@@ -191,6 +201,7 @@ impl Settings {
                 let port = value.split(':').next()?.parse().ok();
                 self.ports.push(port.filter(|port| *port != 0)?);
             }
+            "--handler" => self.is_handler = (value == "cgi").then_some(true)?,
             "--env" => {
                 value.split_once('=').filter(|(name, _)| !name.is_empty())?;
                 self.environment.push(value.into());
@@ -199,7 +210,7 @@ impl Settings {
                 let (name, path) = value.split_once(':')?;
                 let name = name::parse(name)?;
                 let is_known = self.volumes.iter().any(|it| it.0 == name || it.1 == path);
-                let is_valid = path.len() > 1 && path.starts_with('/') && !path.contains(':');
+                let is_valid = path.starts_with('/') && !path.contains(':');
                 (is_valid && !is_known).then_some(())?;
                 self.volumes.push((name, path.into()));
             }
@@ -226,6 +237,7 @@ fn expected(option: &str) -> &'static str {
     match option {
         "--name" => "at most 32 letters, digits, - or _",
         "--port" => "a port of this node, such as 8081",
+        "--handler" => "cgi",
         "--env" => "a variable, such as LANG=en",
         "--volume" => "a folder and where the program finds it, such as data:/data",
         "--health" => "a path that answers while the program is well, such as /health, or tcp",

@@ -139,6 +139,9 @@ impl Containers {
                 None => continue,
                 Some(Ok(mut slice)) => {
                     self.volumes.take_back(slice.instance.world_mut());
+                    let exchange = &mut slice.instance.world_mut().exchange;
+                    self.counters.requests_answered += core::mem::take(&mut exchange.answered);
+                    self.counters.requests_failed += core::mem::take(&mut exchange.failed);
                     container.on_slice(now, slice);
                 }
                 Some(Err(_)) => {
@@ -318,7 +321,11 @@ fn instance(
         clock: around.machine.watch(),
         wall: around.clock,
     });
-    program.start(world, container.reserved_bytes).map(Box::new)
+    let instance = match settings.is_handler {
+        true => program.serve(world, container.reserved_bytes),
+        false => program.start(world, container.reserved_bytes),
+    };
+    instance.map(Box::new)
 }
 
 impl Subsystem for Containers {

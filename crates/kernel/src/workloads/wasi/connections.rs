@@ -7,6 +7,7 @@ use crate::base::fixed::Queue;
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
+use core::net::IpAddr;
 
 /// More than a program without threads serves well.
 pub const CONNECTIONS_MAX: usize = 32;
@@ -22,6 +23,8 @@ pub struct Connections {
 pub struct Connection {
     pub received: Queue<u8, WINDOW_BYTES>,
     pub sent: Queue<u8, WINDOW_BYTES>,
+    /// The client's address and the node's port, if it came over the network.
+    pub ends: Option<(IpAddr, u16)>,
     /// Nothing more comes.
     pub is_ended: bool,
     /// The other side is gone.

@@ -33,6 +33,8 @@ bitflags::bitflags! {
 pub enum Target {
     Input,
     Output,
+    /// The standard output of a handler.
+    Response,
     File {
         node: NodeId,
         offset: u64,
@@ -56,7 +58,7 @@ impl Target {
     }
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Descriptors(Vec<Option<Descriptor>>);
 
 impl Descriptors {
@@ -70,9 +72,24 @@ impl Descriptors {
         place.and_then(Option::as_mut).ok_or(Errno::BadDescriptor)
     }
 
+    /// The same for a handler: it has no ports, and its standard output is the response.
+    pub fn for_requests(&self) -> Self {
+        let all = self.iter();
+        let kept = all.filter(|it| !matches!(it.target, Target::Listener(_)));
+        let mut kept = Self(kept.map(Some).collect());
+        if let Ok(output) = kept.get_mut(1) {
+            output.target = Target::Response;
+        }
+        kept
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = Descriptor> {
+        self.0.iter().flatten().copied()
+    }
+
     /// Files and directories.
     pub fn nodes(&self) -> impl Iterator<Item = NodeId> {
-        self.0.iter().flatten().filter_map(|it| it.target.node())
+        self.iter().filter_map(|it| it.target.node())
     }
 
     /// Gives it the lowest number that is free.

@@ -56,7 +56,7 @@ pub fn fd_renumber(world: &mut World, _: &mut Guest<'_>, call: &Arguments) -> Ou
 pub fn fd_fdstat_get(world: &mut World, guest: &mut Guest<'_>, call: &Arguments) -> Outcome {
     let descriptor = world.open.get(call.int(0))?;
     let (kind, mut rights) = match descriptor.target {
-        Target::Input | Target::Output => (CHARACTER_DEVICE, 0),
+        Target::Input | Target::Output | Target::Response => (CHARACTER_DEVICE, 0),
         Target::File { .. } => (REGULAR_FILE, FILE_RIGHTS),
         Target::Directory { .. } => (DIRECTORY, DIRECTORY_RIGHTS),
         Target::Listener(_) | Target::Connection(_) => (SOCKET, SOCKET_RIGHTS),
@@ -141,7 +141,7 @@ pub fn fd_filestat_get(world: &mut World, guest: &mut Guest<'_>, call: &Argument
         None => {
             let mut bytes = [0; STAT_BYTES];
             bytes[16] = match target {
-                Target::Input | Target::Output => CHARACTER_DEVICE,
+                Target::Input | Target::Output | Target::Response => CHARACTER_DEVICE,
                 _ => SOCKET,
             };
             Ok(guest.set(call.int(1), &bytes)?)

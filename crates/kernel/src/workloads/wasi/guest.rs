@@ -13,6 +13,8 @@ pub struct Piece {
 
 /// Bytes of a `Piece` in a list of them.
 const PIECE_BYTES: u32 = 8;
+/// `IOV_MAX` of other systems. A call cannot be interrupted, so a longer list gives a short read or write.
+const PIECES_MAX: u32 = 1024;
 
 impl Guest<'_> {
     pub fn bytes(&self, at: u32, length: u32) -> Result<&[u8], Errno> {
@@ -75,7 +77,7 @@ impl Guest<'_> {
         mut take: impl FnMut(&[u8]) -> Result<usize, Errno>,
     ) -> Result<u32, Errno> {
         let mut total = 0_u32;
-        for index in 0..count {
+        for index in 0..count.min(PIECES_MAX) {
             let piece = self.piece(list, index)?;
             let bytes = self.bytes(piece.at, piece.length)?;
             let taken = take(bytes)?;
@@ -94,7 +96,7 @@ impl Guest<'_> {
         mut fill: impl FnMut(&mut [u8]) -> Result<usize, Errno>,
     ) -> Result<u32, Errno> {
         let mut total = 0_u32;
-        for index in 0..count {
+        for index in 0..count.min(PIECES_MAX) {
             let piece = self.piece(list, index)?;
             let bytes = self.bytes_mut(piece.at, piece.length)?;
             let filled = fill(bytes)?;

@@ -6,6 +6,7 @@
 mod connections;
 mod descriptor;
 mod errno;
+mod exchange;
 mod files;
 mod forest;
 mod guest;
@@ -18,6 +19,7 @@ mod tree;
 mod world;
 
 pub use connections::{Connection, Connections};
+pub use descriptor::Descriptors;
 pub use errno::Errno;
 pub use forest::{Forest, Mount};
 pub use guest::Guest;

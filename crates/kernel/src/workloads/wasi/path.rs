@@ -101,6 +101,10 @@ fn push<'a>(path: &'a str, parts: &mut Vec<&'a str>) -> Result<(), Errno> {
     if path.starts_with('/') {
         return Err(Errno::NotPermitted);
     }
+    // Links could else make millions of parts of a short path.
+    if parts.len() + path.len() > PATH_BYTES_MAX {
+        return Err(Errno::NameTooLong);
+    }
     parts.extend(path.rsplit('/'));
     Ok(())
 }

@@ -125,8 +125,9 @@ fn descriptor(world: &mut World, number: u32, is_read: bool) -> State {
         },
         Target::Output if !is_read && world.output.space() == 0 => return State::Pending(None),
         Target::Output => world.output.space() as u64,
-        // Files never wait, and the input is at its end.
-        Target::Input | Target::File { .. } | Target::Directory { .. } => 0,
+        Target::Input => world.exchange.input.len() as u64,
+        // These never wait.
+        Target::Response | Target::File { .. } | Target::Directory { .. } => 0,
     };
     State::Ready(Event {
         bytes,

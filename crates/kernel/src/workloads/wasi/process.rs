@@ -62,8 +62,7 @@ pub fn clock_time_get(world: &mut World, guest: &mut Guest<'_>, call: &Arguments
 }
 
 pub fn random_get(world: &mut World, guest: &mut Guest<'_>, call: &Arguments) -> Outcome {
-    world.fill_random(guest.bytes_mut(call.int(0), call.int(1))?);
-    Ok(())
+    world.fill_random(guest.bytes_mut(call.int(0), call.int(1))?)
 }
 
 pub fn proc_exit(_: &mut World, _: &mut Guest<'_>, call: &Arguments) -> Outcome {

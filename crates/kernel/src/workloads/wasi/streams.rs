@@ -20,8 +20,8 @@ fn read(world: &mut World, guest: &mut Guest<'_>, call: &Arguments) -> Result<u3
     match descriptor.target {
         Target::Directory { .. } => Err(Errno::IsDirectory.into()),
         _ if !descriptor.can_read => Err(Errno::BadDescriptor.into()),
-        Target::Input => Ok(0),
-        Target::Output | Target::Listener(_) => Err(Errno::BadDescriptor.into()),
+        Target::Input => Ok(guest.scatter(pieces, |into| Ok(world.exchange.read(into)))?),
+        Target::Output | Target::Response | Target::Listener(_) => Err(Errno::BadDescriptor.into()),
         Target::Connection(index) => {
             let connection = world.connections.get(index)?;
             if !connection.is_readable() {
@@ -53,6 +53,7 @@ fn write(world: &mut World, guest: &mut Guest<'_>, call: &Arguments) -> Result<u
         Target::Directory { .. } => Err(Errno::IsDirectory.into()),
         _ if !descriptor.can_write => Err(Errno::BadDescriptor.into()),
         Target::Input | Target::Listener(_) => Err(Errno::BadDescriptor.into()),
+        Target::Response => Ok(guest.gather(pieces, |bytes| world.exchange.write(bytes))?),
         Target::Output => {
             let count = guest.gather(pieces, |bytes| Ok(world.output.push_some(bytes)))?;
             match count {

@@ -6,6 +6,7 @@
 use super::connections::Connections;
 use super::descriptor::{Descriptor, Descriptors, Flags, Target};
 use super::errno::Errno;
+use super::exchange::Exchange;
 use super::forest::{Forest, Mount};
 use super::tree::NodeId;
 use crate::base::fixed::Queue;
@@ -18,6 +19,7 @@ use sha2::{Digest, Sha256};
 
 /// What a program has printed and the kernel has not taken yet; more makes it wait.
 pub const OUTPUT_BYTES: usize = 4_096;
+const RANDOM_BYTES_A_SLICE: usize = 64 << 10;
 
 pub struct World {
     /// The program's name is the first.
@@ -30,7 +32,10 @@ pub struct World {
     pub files: Forest,
     pub open: Descriptors,
     pub connections: Connections,
+    pub exchange: Exchange,
     random: Random,
+    /// Bytes that the call that now waits has filled.
+    random_filled: usize,
     /// When the call that now waits has begun to.
     pub waits_since: Option<Instant>,
     /// Failures to write that there had been when a call began to wait for the disk.
@@ -79,7 +84,9 @@ impl World {
             files: Forest::new(start.file_bytes, start.mounts),
             open: Descriptors::default(),
             connections: Connections::new(start.ports),
+            exchange: Exchange::EMPTY,
             random: Random(start.seed),
+            random_filled: 0,
             waits_since: None,
             failures_before: None,
         };
@@ -87,7 +94,8 @@ impl World {
         let _ = world.files.hold(NodeId::ROOT);
         let ports = (0..start.ports).map(Target::Listener);
         let volumes = world.files.mounts.iter().map(|it| NodeId::root(it.number));
-        let root = (start.file_bytes > 0).then_some(NodeId::ROOT);
+        let is_covered = world.files.mounts.iter().any(|it| it.path == "/");
+        let root = (start.file_bytes > 0 && !is_covered).then_some(NodeId::ROOT);
         let roots: Vec<NodeId> = root.into_iter().chain(volumes).collect();
         let directories = roots.into_iter().map(|node| Target::Directory {
             node,
@@ -120,8 +128,24 @@ impl World {
         time.map_or(now.as_nanos(), |time| time.as_nanos())
     }
 
-    pub fn fill_random(&mut self, bytes: &mut [u8]) {
-        self.random.fill(bytes);
+    /// Many bytes take several slices.
+    pub fn fill_random(&mut self, bytes: &mut [u8]) -> Outcome {
+        let filled = core::mem::take(&mut self.random_filled);
+        let rest = bytes.get_mut(filled..).unwrap_or_default();
+        let count = rest.len().min(RANDOM_BYTES_A_SLICE);
+        self.random.fill(&mut rest[..count]);
+        if count == rest.len() {
+            return Ok(());
+        }
+        self.random_filled = filled + count;
+        Err(Stop::Waits(Some(self.now())))
+    }
+
+    /// Closes what an instance has left open, and gives the next one these descriptors.
+    pub fn reopen(&mut self, descriptors: Descriptors) {
+        let left = core::mem::replace(&mut self.open, descriptors);
+        left.iter().for_each(|it| self.on_closed(it));
+        (self.waits_since, self.failures_before, self.random_filled) = (None, None, 0);
     }
 
     /// Waits until the disk has what was written to a volume.

@@ -1,0 +1,157 @@
+//! CGI 1.1 (RFC 3875): a request as variables, and a program's output as a response.
+
+use crate::limits::HTTP_HEADERS_MAX;
+use crate::net::http::{Problem, RequestHead, Status};
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::net::IpAddr;
+
+/// The node frames messages itself, so these are passed on in neither direction.
+const FRAMING: [&str; 4] = [
+    "connection",
+    "content-length",
+    "keep-alive",
+    "transfer-encoding",
+];
+/// Room for the status line and the headers that the node adds.
+const ADDED_BYTES: usize = 256;
+
+const BAD_PATH: Problem = Problem {
+    status: Status::BAD_REQUEST,
+    sentence: "the path has an invalid % escape or a .. segment",
+};
+
+/// How the client wants its response.
+#[derive(Clone, Copy, Default)]
+pub struct Delivery {
+    pub keeps_alive: bool,
+    pub omits_body: bool,
+}
+
+fn is_framing(name: &str) -> bool {
+    FRAMING.iter().any(|it| it.eq_ignore_ascii_case(name))
+}
+
+/// `head` was parsed from `bytes`; `ends` are the client's address and the node's port.
+pub fn variables(
+    head: &RequestHead<'_>,
+    bytes: &[u8],
+    ends: Option<(IpAddr, u16)>,
+) -> Result<Vec<String>, Problem> {
+    let version = if head.is_version_1_1 { "1" } else { "0" };
+    let host = head.host.unwrap_or_default();
+    let with_port = host.rsplit_once(':').filter(|_| !host.ends_with(']'));
+    let mut all = Vec::from([
+        "GATEWAY_INTERFACE=CGI/1.1".into(),
+        "SERVER_SOFTWARE=RayOS".into(),
+        "SCRIPT_NAME=".into(),
+        ["SERVER_PROTOCOL=HTTP/1.", version].concat(),
+        ["SERVER_NAME=", with_port.map_or(host, |(name, _)| name)].concat(),
+        ["REQUEST_METHOD=", head.method.name()].concat(),
+        ["PATH_INFO=", &decode(head.path).ok_or(BAD_PATH)?].concat(),
+        ["QUERY_STRING=", head.query.unwrap_or_default()].concat(),
+    ]);
+    if let Some((address, port)) = ends {
+        all.extend([
+            format!("REMOTE_ADDR={address}"),
+            format!("SERVER_PORT={port}"),
+        ]);
+    }
+    let text = String::from_utf8_lossy(bytes);
+    for (name, value) in text.lines().skip(1).filter_map(|it| it.split_once(':')) {
+        add_header(&mut all, name, value.trim_ascii());
+    }
+    Ok(all)
+}
+
+fn add_header(all: &mut Vec<String>, name: &str, value: &str) {
+    // `X_User` could pass for `X-User`, and libraries take `HTTP_PROXY` for a setting (CVE-2016-5385).
+    if name.contains('_') || name.eq_ignore_ascii_case("proxy") || is_framing(name) {
+        return;
+    }
+    let prefix = if name.eq_ignore_ascii_case("content-type") {
+        ""
+    } else {
+        "HTTP_"
+    };
+    let mut key = [prefix, &name.replace('-', "_"), "="].concat();
+    key.make_ascii_uppercase();
+    match all.iter_mut().find(|it| it.starts_with(&key)) {
+        Some(known) => known.extend([if key == "HTTP_COOKIE=" { "; " } else { ", " }, value]),
+        None => all.push(key + value),
+    }
+}
+
+pub fn content_length(bytes: usize) -> String {
+    format!("CONTENT_LENGTH={bytes}")
+}
+
+/// Undoes escapes such as `%20`. Programs append the path to a folder's name, so it must not lead upwards.
+fn decode(path: &str) -> Option<String> {
+    let (mut bytes, mut decoded) = (path.bytes(), Vec::new());
+    while let Some(byte) = bytes.next() {
+        let mut digit = || char::from(bytes.next()?).to_digit(16);
+        decoded.push(match byte {
+            b'%' => (digit()? * 16 + digit()?) as u8,
+            byte => byte,
+        });
+    }
+    let path = String::from_utf8(decoded).ok()?;
+    (!path.contains('\0') && path.split('/').all(|it| it != "..")).then_some(path)
+}
+
+/// Makes a response of what a program has printed. `date` is a header line, or empty.
+pub fn response(output: &[u8], delivery: Delivery, date: &str) -> Result<Vec<u8>, &'static str> {
+    let mut room = [httparse::EMPTY_HEADER; HTTP_HEADERS_MAX];
+    let Ok(httparse::Status::Complete((end, headers))) = httparse::parse_headers(output, &mut room)
+    else {
+        return Err("the output does not begin with headers and an empty line");
+    };
+    let find = |name: &str| headers.iter().find(|it| it.name.eq_ignore_ascii_case(name));
+    let status: &[u8] = match (find("status"), find("location")) {
+        (Some(status), _) => status.value,
+        (None, Some(_)) => b"302 Found",
+        (None, None) => b"200 OK",
+    };
+    let Some((code @ [b'2'..=b'5', b'0'..=b'9', b'0'..=b'9'], reason @ ([] | [b' ', ..]))) =
+        status.split_at_checked(3)
+    else {
+        return Err("the Status header has no code from 200 to 599");
+    };
+    let mut response = Vec::new();
+    let reserved = response.try_reserve_exact(output.len() + ADDED_BYTES + 2 * headers.len());
+    reserved.map_err(|_| "there is no memory for the response")?;
+    let mut add = |parts: &[&[u8]]| parts.iter().for_each(|it| response.extend_from_slice(it));
+    add(&[b"HTTP/1.1 ", code, b" ", reason.trim_ascii(), b"\r\n"]);
+    for header in headers {
+        if !is_framing(header.name) && !header.name.eq_ignore_ascii_case("status") {
+            add(&[header.name.as_bytes(), b": ", header.value, b"\r\n"]);
+        }
+    }
+    if find("date").is_none() {
+        add(&[date.as_bytes()]);
+    }
+    let body = (!matches!(code, b"204" | b"304")).then_some(&output[end..]);
+    Ok(complete(response, body, delivery))
+}
+
+/// The node's own response.
+pub fn refusal(problem: Problem, delivery: Delivery, date: &str) -> Vec<u8> {
+    let head = [problem.status.line(), "Content-Type: text/plain\r\n", date].concat();
+    let body = [problem.sentence, "\n"].concat();
+    complete(head.into(), Some(body.as_bytes()), delivery)
+}
+
+fn complete(mut response: Vec<u8>, body: Option<&[u8]>, delivery: Delivery) -> Vec<u8> {
+    // A program that leaves out the body for HEAD has not said how long it would be.
+    if let Some(body) = body.filter(|it| !(delivery.omits_body && it.is_empty())) {
+        response.extend_from_slice(format!("Content-Length: {}\r\n", body.len()).as_bytes());
+    }
+    if !delivery.keeps_alive {
+        response.extend_from_slice(b"Connection: close\r\n");
+    }
+    response.extend_from_slice(b"\r\n");
+    response.extend_from_slice(body.filter(|_| !delivery.omits_body).unwrap_or_default());
+    response
+}

@@ -1,0 +1,184 @@
+//! One connection of a handler: collects a request, and sends its response.
+//!
+//! Limits: `BODY_BYTES_MAX`; `PATIENCE` for a whole request, and for each piece of a response.
+
+use super::cgi::{self, Delivery};
+use crate::base::time::{Duration, Instant};
+use crate::net::http::{
+    BAD_CHUNK, Chunked, Framing, Method, Problem, Status, find_end, parse_head,
+};
+use crate::workloads::wasi::Connection;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+const BODY_BYTES_MAX: usize = 1 << 20;
+const PATIENCE: Duration = Duration::from_secs(10);
+const CONTINUE: &[u8] = b"HTTP/1.1 100 Continue\r\n\r\n";
+
+const TOO_LARGE: Problem = Problem {
+    status: Status::CONTENT_TOO_LARGE,
+    sentence: "the body is larger than 1 MiB",
+};
+const BUSY: Problem = Problem {
+    status: Status::UNAVAILABLE,
+    sentence: "too much data of other requests is waiting; try again",
+};
+
+pub struct Client {
+    /// Among the world's connections.
+    pub place: usize,
+    pub delivery: Delivery,
+    stage: Stage,
+    /// The head, the body or the response, as `stage` says.
+    bytes: Vec<u8>,
+    variables: Vec<String>,
+    deadline: Instant,
+}
+
+enum Stage {
+    Head,
+    /// So many bytes are missing.
+    Body(usize),
+    Chunks(Chunked),
+    /// The request waits for its turn, or runs.
+    Complete,
+    /// So many bytes are sent.
+    Response(usize),
+}
+
+impl Client {
+    pub fn new(place: usize, now: Instant) -> Self {
+        Self {
+            place,
+            delivery: Delivery::default(),
+            stage: Stage::Head,
+            bytes: Vec::new(),
+            variables: Vec::new(),
+            deadline: now + PATIENCE,
+        }
+    }
+
+    pub fn buffered_bytes(&self) -> usize {
+        self.bytes.len()
+    }
+
+    pub fn deadline(&self) -> Option<Instant> {
+        (!matches!(self.stage, Stage::Complete)).then_some(self.deadline)
+    }
+
+    /// Moves what can be moved, and closes the connection if nothing more is to come of it.
+    pub fn step(
+        &mut self,
+        now: Instant,
+        connection: &mut Connection,
+        has_room: bool,
+    ) -> Result<(), Problem> {
+        self.send(now, connection);
+        while self.is_receiving() && !connection.received.is_empty() {
+            has_room.then_some(()).ok_or(BUSY)?;
+            let count = self.receive(connection)?;
+            connection.received.skip(count);
+        }
+        if self.deadline().is_some_and(|deadline| now >= deadline) {
+            // Else a client that does not read would keep its place.
+            connection.is_broken = true;
+        }
+        connection.is_closed |=
+            connection.is_broken || (connection.is_ended && self.is_receiving());
+        Ok(())
+    }
+
+    const fn is_receiving(&self) -> bool {
+        !matches!(self.stage, Stage::Complete | Stage::Response(_))
+    }
+
+    /// Says how many of the oldest bytes it has used.
+    fn receive(&mut self, connection: &mut Connection) -> Result<usize, Problem> {
+        let input = connection.received.oldest();
+        let (marks, data, is_complete) = match &mut self.stage {
+            Stage::Body(missing) => {
+                let count = input.len().min(*missing);
+                *missing -= count;
+                (0, count, *missing == 0)
+            }
+            Stage::Chunks(chunks) => {
+                let (marks, data) = chunks.next(input).map_err(|_| BAD_CHUNK)?;
+                (marks, data, chunks.is_done())
+            }
+            _ => return self.receive_head(connection),
+        };
+        if self.bytes.len() + data > BODY_BYTES_MAX {
+            return Err(TOO_LARGE);
+        }
+        self.bytes.try_reserve(data).map_err(|_| BUSY)?;
+        self.bytes.extend_from_slice(&input[marks..][..data]);
+        if is_complete {
+            self.variables.push(cgi::content_length(self.bytes.len()));
+            self.stage = Stage::Complete;
+        }
+        Ok(marks + data)
+    }
+
+    fn receive_head(&mut self, connection: &mut Connection) -> Result<usize, Problem> {
+        let (input, before) = (connection.received.oldest(), self.bytes.len());
+        // Some clients send an empty line after a body (RFC 9112, 2.2).
+        if before == 0 && matches!(input, [b'\r' | b'\n', ..]) {
+            return Ok(1);
+        }
+        self.bytes.extend_from_slice(input);
+        let Some(end) = find_end(&self.bytes, before)? else {
+            return Ok(input.len());
+        };
+        let bytes = core::mem::take(&mut self.bytes);
+        let head = parse_head(&bytes[..end])?;
+        self.delivery = Delivery {
+            keeps_alive: head.keeps_alive && head.is_version_1_1,
+            omits_body: head.method == Method::Head,
+        };
+        self.variables = cgi::variables(&head, &bytes[..end], connection.ends)?;
+        self.stage = match head.framing {
+            Framing::None => Stage::Complete,
+            Framing::Length(length) if length > BODY_BYTES_MAX => return Err(TOO_LARGE),
+            Framing::Length(length) => Stage::Body(length),
+            Framing::Chunked => Stage::Chunks(Chunked::new()),
+        };
+        // A client that does not get it sends its body a moment later anyway.
+        if head.expects_continue && connection.sent.space() >= CONTINUE.len() {
+            connection.sent.push_some(CONTINUE);
+        }
+        Ok(end - before)
+    }
+
+    /// The variables and the body of a complete request.
+    pub fn take_request(&mut self) -> Option<(Vec<String>, Vec<u8>)> {
+        use core::mem::take;
+        matches!(self.stage, Stage::Complete)
+            .then(|| (take(&mut self.variables), take(&mut self.bytes)))
+    }
+
+    pub fn respond(&mut self, now: Instant, response: Vec<u8>) {
+        (self.bytes, self.stage, self.deadline) = (response, Stage::Response(0), now + PATIENCE);
+    }
+
+    pub fn refuse(&mut self, now: Instant, problem: Problem, date: &str) {
+        self.delivery.keeps_alive = false;
+        self.respond(now, cgi::refusal(problem, self.delivery, date));
+    }
+
+    pub fn send(&mut self, now: Instant, connection: &mut Connection) {
+        let Stage::Response(sent) = &mut self.stage else {
+            return;
+        };
+        let count = connection.sent.push_some(&self.bytes[*sent..]);
+        *sent += count;
+        if *sent < self.bytes.len() {
+            if count > 0 {
+                self.deadline = now + PATIENCE;
+            }
+        } else if self.delivery.keeps_alive {
+            *self = Self::new(self.place, now);
+        } else {
+            connection.is_closed = true;
+        }
+    }
+}

@@ -1,0 +1,199 @@
+//! HTTP handlers: the node speaks HTTP, and runs a new instance of the program for each request.
+//!
+//! To the rest of the subsystem a handler is a server like any other. One instance runs at a time, so the container's
+//! limits hold as they are. Requests and responses are buffered whole, so no instance waits for a slow client.
+//!
+//! Limits: `RUN_TIME_MAX` for an instance; `BUFFERED_BYTES_MAX` for all clients.
+
+mod cgi;
+mod client;
+
+use self::client::Client;
+use super::program::{Running, Turn};
+use crate::base::time::{Duration, Instant};
+use crate::net::http::{DateLine, Problem, Status};
+use crate::workloads::wasi::{Descriptors, World};
+use alloc::boxed::Box;
+use alloc::collections::VecDeque;
+use alloc::format;
+use alloc::vec::Vec;
+
+const RUN_TIME_MAX: Duration = Duration::from_secs(10);
+/// No further request is started in a slice that has taken so long.
+const SLICE: Duration = Duration::from_millis(2);
+/// Beyond that, requests are refused until clients have taken their responses.
+const BUFFERED_BYTES_MAX: usize = 2 << 20;
+
+const FAILED: Problem = Problem {
+    status: Status::BAD_GATEWAY,
+    sentence: "the program failed; see containers logs",
+};
+const TIMED_OUT: Problem = Problem {
+    status: Status::GATEWAY_TIMEOUT,
+    sentence: "the program did not answer in 10 s",
+};
+
+pub struct Handler {
+    /// `None` only while it is replaced.
+    instance: Option<Box<dyn Running>>,
+    /// What each instance finds open.
+    descriptors: Descriptors,
+    /// How many of the world's variables are the container's own.
+    variables: usize,
+    /// They take turns.
+    clients: VecDeque<Client>,
+    /// Whose request runs, and until when it may.
+    current: Option<(Client, Instant)>,
+    date: DateLine,
+}
+
+fn present(instance: &mut Option<Box<dyn Running>>) -> &mut dyn Running {
+    match instance {
+        Some(instance) => instance.as_mut(),
+        None => panic!("a handler has lost its instance"),
+    }
+}
+
+impl Handler {
+    /// The instance must not have begun.
+    pub fn new(mut instance: Box<dyn Running>) -> Self {
+        let world = instance.world_mut();
+        let variables = &mut world.environment;
+        variables.retain(|it| !it.starts_with("LISTEN_FDS="));
+        world.open = world.open.for_requests();
+        Self {
+            descriptors: world.open.clone(),
+            variables: world.environment.len(),
+            instance: Some(instance),
+            clients: VecDeque::new(),
+            current: None,
+            date: DateLine::default(),
+        }
+    }
+
+    fn accept(&mut self, now: Instant) {
+        let world = present(&mut self.instance).world_mut();
+        self.date.renew(now, &world.wall);
+        for waiting in &mut world.connections.waiting {
+            let new = waiting.drain(..).map(|place| Client::new(place, now));
+            self.clients.extend(new);
+        }
+    }
+
+    /// Serves each client once, or until one has a request that can be started.
+    fn serve(&mut self, now: Instant) {
+        let world = present(&mut self.instance).world_mut();
+        let buffered: usize = self.clients.iter().map(Client::buffered_bytes).sum();
+        for _ in 0..self.clients.len() {
+            let Some(mut client) = self.clients.pop_front() else {
+                break;
+            };
+            let Ok(connection) = world.connections.get(client.place) else {
+                continue;
+            };
+            let has_room = buffered < BUFFERED_BYTES_MAX;
+            if let Err(problem) = client.step(now, connection, has_room) {
+                world.exchange.failed += 1;
+                client.refuse(now, problem, self.date.as_str());
+                client.send(now, connection);
+            }
+            if connection.is_closed {
+                continue;
+            }
+            if self.current.is_none()
+                && let Some((variables, body)) = client.take_request()
+            {
+                world.environment.extend(variables);
+                world.exchange.input = body.into();
+                self.current = Some((client, now + RUN_TIME_MAX));
+                return;
+            }
+            self.clients.push_back(client);
+        }
+    }
+
+    /// Lets the current request run. `None` once it is answered.
+    fn run_request(&mut self, now: Instant, until: Instant) -> Option<Turn> {
+        if now >= until {
+            self.finish(now, Err((TIMED_OUT, TIMED_OUT.sentence)));
+            return None;
+        }
+        match present(&mut self.instance).run() {
+            Turn::Spent => return Some(Turn::Spent),
+            Turn::Waits(at) => return Some(self.waits(Some(at.map_or(until, |at| at.min(until))))),
+            Turn::Exited(0) => self.finish(now, Ok(())),
+            Turn::Exited(code) => self.finish(now, Err((FAILED, &format!("exit code {code}")))),
+            Turn::Failed(trouble) => self.finish(now, Err((FAILED, &trouble))),
+        }
+        None
+    }
+
+    /// Answers the current request, and leaves nothing of it for the next one.
+    fn finish(&mut self, now: Instant, ending: Result<(), (Problem, &str)>) {
+        let Some((mut client, _)) = self.current.take() else {
+            return;
+        };
+        self.instance = self.instance.take().map(Running::renew);
+        let world = present(&mut self.instance).world_mut();
+        world.environment.truncate(self.variables);
+        world.reopen(self.descriptors.clone());
+        world.exchange.input = VecDeque::new();
+        let output = world.exchange.output.replace(Vec::new());
+        // Others may be waiting for a connection.
+        client.delivery.keeps_alive &= world.connections.has_room();
+        let response = ending.and_then(|()| {
+            let output = output.ok_or((FAILED, "the response is larger than 1 MiB"))?;
+            cgi::response(&output, client.delivery, self.date.as_str()).map_err(|why| (FAILED, why))
+        });
+        match response {
+            Ok(response) => {
+                world.exchange.answered += 1;
+                client.respond(now, response);
+            }
+            Err((problem, why)) => {
+                world.exchange.failed += 1;
+                let line = format!("request failed: {why}\n");
+                world.output.push_some(line.as_bytes());
+                client.refuse(now, problem, self.date.as_str());
+            }
+        }
+        if let Ok(connection) = world.connections.get(client.place) {
+            client.send(now, connection);
+            if !connection.is_closed {
+                self.clients.push_back(client);
+            }
+        }
+    }
+
+    fn waits(&self, until: Option<Instant>) -> Turn {
+        let deadlines = self.clients.iter().filter_map(Client::deadline);
+        Turn::Waits(deadlines.chain(until).min())
+    }
+
+    pub fn world_mut(&mut self) -> &mut World {
+        present(&mut self.instance).world_mut()
+    }
+
+    pub fn memory_bytes(&self) -> usize {
+        self.instance.as_ref().map_or(0, |it| it.memory_bytes())
+    }
+
+    pub fn run(&mut self) -> Turn {
+        let begun = self.world_mut().now();
+        self.accept(begun);
+        let mut now = begun;
+        loop {
+            self.serve(now);
+            let Some((_, until)) = self.current else {
+                return self.waits(None);
+            };
+            if now.since(begun) >= SLICE {
+                return Turn::Spent;
+            }
+            if let Some(turn) = self.run_request(now, until) {
+                return turn;
+            }
+            now = self.world_mut().now();
+        }
+    }
+}

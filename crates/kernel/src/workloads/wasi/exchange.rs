@@ -1,0 +1,45 @@
+//! Standard input and output of a program that handles one HTTP request.
+//!
+//! Limits: `OUTPUT_BYTES_MAX`.
+
+use super::errno::Errno;
+use alloc::collections::VecDeque;
+use alloc::vec::Vec;
+
+const OUTPUT_BYTES_MAX: usize = 1 << 20;
+
+pub struct Exchange {
+    /// What is left of the request's body; other programs find it empty.
+    pub input: VecDeque<u8>,
+    /// `None` once a write has failed: a part of a response must not pass for all of it.
+    pub output: Option<Vec<u8>>,
+    /// Requests that the kernel has not counted yet.
+    pub answered: u64,
+    pub failed: u64,
+}
+
+impl Exchange {
+    pub(super) const EMPTY: Self = Self {
+        input: VecDeque::new(),
+        output: Some(Vec::new()),
+        answered: 0,
+        failed: 0,
+    };
+
+    pub(super) fn read(&mut self, into: &mut [u8]) -> usize {
+        let rest = self.input.make_contiguous();
+        let count = rest.len().min(into.len());
+        into[..count].copy_from_slice(&rest[..count]);
+        self.input.drain(..count);
+        count
+    }
+
+    pub(super) fn write(&mut self, bytes: &[u8]) -> Result<usize, Errno> {
+        let count = bytes.len();
+        self.output
+            .take_if(|it| it.len() + count > OUTPUT_BYTES_MAX || it.try_reserve(count).is_err());
+        let output = self.output.as_mut().ok_or(Errno::FileTooBig)?;
+        output.extend_from_slice(bytes);
+        Ok(count)
+    }
+}

@@ -1,0 +1,58 @@
+//! Programs that cause every trap and run into every limit, for both engines.
+
+/// What they are run with.
+pub const OPTIONS: &str = "--memory 1M";
+
+const FRAME: &str = r#"(module
+  (import "wasi_snapshot_preview1" "proc_exit" (func $exit (param i32)))
+  (import "wasi_snapshot_preview1" "fd_write" (func $write (param i32 i32 i32 i32) (result i32)))
+  (import "wasi_snapshot_preview1" "random_get" (func $random (param i32 i32) (result i32)))
+  (memory (export "memory") 1)
+  (table 2 funcref)
+  (elem (i32.const 0) $main)
+  (func $main (export "_start") BODY))"#;
+
+/// A name, the body of the entry, and a part of the reason why it ends. Error 21 of WASI is `EFAULT`.
+#[rustfmt::skip]
+const ALL: &[(&str, &str, &str)] = &[
+    ("unreachable", "unreachable", "unreachable"),
+    ("divide", "(call $exit (i32.div_u (i32.const 1) (i32.load (i32.const 0))))", "divide by zero"),
+    ("overflow", "(call $exit (i32.div_s (i32.const 0x80000000) (i32.const -1)))", "integer overflow"),
+    ("convert", "(call $exit (i32.trunc_f64_s (f64.const nan)))", "invalid conversion"),
+    ("grow", "(loop (br_if 0 (i32.gt_s (memory.grow (i32.const 1)) (i32.const 0)))) (call $exit (memory.size))", "exit code 16"),
+    // It may get the memory of the one before, and must not get its size.
+    ("beyond", "(call $exit (i32.load (i32.const 65533)))", "out of bounds memory"),
+    ("far", "(i32.store offset=0xffffffff (i32.const -1) (i32.const 1))", "out of bounds memory"),
+    ("fill", "(memory.fill (i32.const 1) (i32.const 1) (i32.const 65536))", "out of bounds memory"),
+    ("index", "(call_indirect (i32.const 2))", "out of bounds table"),
+    ("null", "(call_indirect (i32.const 1))", "uninitialized element"),
+    ("signature", "(call_indirect (param i32) (i32.const 0) (i32.const 0))", "type mismatch"),
+    ("table", "(loop (br_if 0 (i32.gt_s (table.grow (ref.null func) (i32.const 9000)) (i32.const 0)))) (call $exit (table.size))", "exit code 99002"),
+    ("recursion", "(call $main)", "call stack exhausted"),
+    // The kernel's functions run on what the program has left of its stack.
+    ("deep-calls", "(drop (call $random (i32.const 0) (i32.const 0))) (call $main)", "call stack exhausted"),
+    ("bad-list", "(call $exit (call $write (i32.const 1) (i32.const -4) (i32.const -1) (i32.const 0)))", "exit code 21"),
+    ("bad-length", "(call $exit (call $random (i32.const 8) (i32.const -1)))", "exit code 21"),
+    ("early", ") (start $early) (func $early (call $exit (i32.const 0))", "before the program began"),
+    ("data", ") (data (i32.const 65535) \"ab\"", "out of bounds"),
+];
+
+pub struct Hostile {
+    pub name: &'static str,
+    pub module: Vec<u8>,
+    /// A part of what the node has to say of its end.
+    pub reason: &'static str,
+}
+
+pub fn all() -> impl Iterator<Item = Hostile> {
+    ALL.iter().map(|(name, body, reason)| Hostile {
+        name,
+        module: module(body),
+        reason,
+    })
+}
+
+/// A program whose entry has this body.
+pub fn module(body: &str) -> Vec<u8> {
+    wat::parse_str(FRAME.replace("BODY", body)).unwrap_or_else(|error| panic!("{error}"))
+}

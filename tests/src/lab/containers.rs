@@ -1,0 +1,129 @@
+//! A node in the laboratory that has images, for either engine.
+
+use std::fs::File;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use serde_json::Value;
+use xtask::compile;
+use xtask::qemu::devices::{Device, Role};
+use xtask::qemu::{Display, Shape};
+use xtask::serve_once::serve_once_at;
+
+use super::guest::Guest;
+use super::{GUEST, HOST, Lab};
+use crate::poll;
+
+pub const WITHIN: Duration = Duration::from_secs(60);
+const TOKEN: &str = "token-of-the-test";
+
+pub struct Node {
+    pub guest: Guest,
+    pub lab: Lab,
+    shape: Shape,
+    engine: &'static str,
+}
+
+impl Node {
+    /// Each module becomes an image with the name of its file. `engine` is `interpreter` or `native`.
+    pub fn boot(engine: &'static str, modules: &[PathBuf]) -> anyhow::Result<Node> {
+        let lab = Lab::new()?;
+        let disk = lab.scratch().path().join("disk.img");
+        File::create(&disk)?.set_len(256 << 20)?;
+        let mut shape = lab
+            .shape()
+            .display(Display::Absent)
+            .memory_mib(512)
+            .setting(&format!("token={TOKEN}"))
+            .virtio(Device::new("disk0", Role::Disk(disk)));
+        let mut files = modules.to_vec();
+        if engine == "native" {
+            let compile = |it: &PathBuf| compile::program(it, &it.with_extension("native"));
+            let codes: Vec<_> = modules.iter().map(compile).collect::<Result<_, _>>()?;
+            shape = shape.setting(&compile::trust_all(&codes));
+            files = codes.into_iter().map(|it| it.path).collect();
+        }
+        let mut guest = Guest::boot(&shape)?;
+        guest.lay_out()?;
+        guest.expect_reachable(&lab, GUEST.into())?;
+        let node = Node {
+            guest,
+            lab,
+            shape,
+            engine,
+        };
+        for file in files {
+            let path = format!("/images/{}", file.file_stem().context("no name")?.display());
+            let said = node.curl(
+                80,
+                &path,
+                &[
+                    "--fail-with-body",
+                    "--oauth2-bearer",
+                    TOKEN,
+                    "-T",
+                    &file.to_string_lossy(),
+                ],
+            );
+            said.context("the upload failed")?;
+        }
+        Ok(node)
+    }
+
+    pub fn curl(&self, port: u16, path: &str, options: &[&str]) -> anyhow::Result<String> {
+        let url = format!("http://{GUEST}:{port}{path}");
+        self.lab.run(
+            "curl",
+            &[&["-sS", "--noproxy", "*", &url], options].concat(),
+        )
+    }
+
+    /// Writes a file of the exchange partition.
+    pub fn put_file(&mut self, path: &str, bytes: &[u8]) -> anyhow::Result<()> {
+        let (port, _) = self.lab.within(|| serve_once_at(HOST, bytes.to_vec()))?;
+        self.guest
+            .ask(&format!("net fetch http://{HOST}:{port}/ -o '{path}'"))?;
+        Ok(())
+    }
+
+    pub fn run(&mut self, image: &str, name: &str, options: &str) -> anyhow::Result<()> {
+        self.guest
+            .ask(&format!("containers run {image} --name {name} {options}"))?;
+        ensure!(self.cell(name, "engine")? == self.engine);
+        Ok(())
+    }
+
+    /// What `containers` says of one of them.
+    pub fn cell(&mut self, name: &str, column: &str) -> anyhow::Result<Value> {
+        let report = self
+            .guest
+            .ask(&format!("containers list | where name={name}"))?;
+        let cell = report.column("containers", column)?.pop().cloned();
+        cell.with_context(|| format!("there is no container {name}"))
+    }
+
+    /// Waits for a program's end.
+    pub fn ending(&mut self, name: &str) -> anyhow::Result<String> {
+        poll::until(&format!("the end of {name}"), WITHIN, || {
+            let ending = self.cell(name, "ending")?;
+            Ok(ending
+                .as_str()
+                .filter(|it| !it.is_empty())
+                .map(String::from))
+        })
+    }
+
+    pub fn printed(&mut self, name: &str) -> anyhow::Result<String> {
+        let report = self.guest.ask(&format!("containers logs {name}"))?;
+        Ok(report.lines("")?.join("\n"))
+    }
+
+    /// Ends QEMU without a word to the kernel, and boots from the same disk.
+    pub fn cut_power(&mut self) -> anyhow::Result<()> {
+        self.guest.session.machine().context("no machine")?.quit();
+        self.guest = Guest::boot(&self.shape)?;
+        self.guest.expect_files()?;
+        self.guest.expect_reachable(&self.lab, GUEST.into())
+    }
+}

@@ -1,0 +1,149 @@
+//! The public test suite of WASI preview 1 through `containers run`, on a real machine.
+//!
+//! `RAYOS_WASI_SUITE` names a folder with the suite's compiled tests.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, ensure};
+use rayos_kernel::limits::NATIVE_PROGRAMS_MAX;
+use rayos_tests::form;
+use rayos_tests::lab::containers::Node;
+use serde_json::Value;
+use xtask::workspace::Scratch;
+
+/// Tests that ask for a start that `containers run` cannot give. They pass in `crates/sim/tests/wasi.rs`.
+const EXPECTED_FAILURES: [(&str, &str); 2] = [
+    (
+        "environ_get-multiple-variables",
+        "a line break cannot be typed into --env",
+    ),
+    (
+        "sock_shutdown-invalid_fd",
+        "descriptor 3 is the root directory, which every container has",
+    ),
+];
+
+/// Everything below a folder, parents first.
+fn walk(folder: &Path) -> anyhow::Result<Vec<PathBuf>> {
+    let mut all = Vec::new();
+    for entry in fs::read_dir(folder).with_context(|| folder.display().to_string())? {
+        let path = entry?.path();
+        if path.is_dir() {
+            all.extend(walk(&path)?);
+        }
+        all.push(path);
+    }
+    all.sort();
+    Ok(all)
+}
+
+/// Leaves out custom sections: debug information is 95 % of the suite.
+fn stripped(module: &[u8]) -> Vec<u8> {
+    let (mut kept, mut rest) = (module[..8].to_vec(), &module[8..]);
+    while let [id, after @ ..] = rest {
+        let digits = 1 + after.iter().take_while(|byte| **byte >= 0x80).count();
+        let size = after[..digits]
+            .iter()
+            .rfold(0, |size, byte| size << 7 | usize::from(byte & 0x7f));
+        let (section, after) = rest.split_at(1 + digits + size);
+        if *id != 0 {
+            kept.extend(section);
+        }
+        rest = after;
+    }
+    kept
+}
+
+/// Copies a test's files to a volume, and returns the option that mounts it.
+fn volume(node: &mut Node, root: &Path, name: &str) -> anyhow::Result<String> {
+    let mut paths = walk(root)?;
+    // Such as `.keep`, which only git needs.
+    paths.retain(|it| {
+        !it.file_name()
+            .is_some_and(|it| it.as_encoded_bytes().starts_with(b"."))
+    });
+    if paths.is_empty() {
+        return Ok(String::new());
+    }
+    node.guest.ask(&format!("mkdir {name}"))?;
+    for path in paths {
+        let to = Path::new(name).join(path.strip_prefix(root)?);
+        match path.is_dir() {
+            true => drop(node.guest.ask(&format!("mkdir {}", to.display()))?),
+            false => node.put_file(&to.to_string_lossy(), &fs::read(&path)?)?,
+        }
+    }
+    Ok(format!("--volume {name}:/"))
+}
+
+fn run_test(node: &mut Node, test: &Path, name: &str) -> anyhow::Result<()> {
+    let wanted = fs::read_to_string(test.with_extension("json"));
+    let wanted: Value = serde_json::from_str(wanted.as_deref().unwrap_or("{}"))?;
+    let mut options = match wanted["root"].as_str() {
+        Some(root) => volume(node, &test.with_file_name(root), name)?,
+        None => String::new(),
+    };
+    for (key, value) in wanted["env"].as_object().into_iter().flatten() {
+        options += &format!(" --env '{key}={}'", value.as_str().context("no text")?);
+    }
+    options += " --";
+    for argument in wanted["args"].as_array().into_iter().flatten() {
+        options += &format!(" '{}'", argument.as_str().context("no text")?);
+    }
+    ensure!(!options.contains('\n'), "its options have a line break");
+    node.run(name, name, &options)?;
+    let (ending, printed) = (node.ending(name)?, node.printed(name)?);
+    node.guest.ask(&format!("containers remove {name}"))?;
+    let expected = match wanted["exit_code"].as_u64() {
+        None | Some(0) => "exited".to_string(),
+        Some(code) => format!("exit code {code}"),
+    };
+    let is_printed = wanted["stdout"].as_str().is_none_or(|it| it == printed);
+    ensure!(ending == expected && is_printed, "{ending}: {printed}");
+    Ok(())
+}
+
+fn run(engine: &'static str) -> anyhow::Result<()> {
+    let Some(folder) = std::env::var_os("RAYOS_WASI_SUITE") else {
+        form::say_skipped("RAYOS_WASI_SUITE names no folder with the tests");
+        return Ok(());
+    };
+    let mut tests = walk(Path::new(&folder))?;
+    tests.retain(|it| {
+        it.extension() == Some("wasm".as_ref()) && it.iter().any(|it| it == "wasm32-wasip1")
+    });
+    ensure!(!tests.is_empty(), "no tests below {}", folder.display());
+    let (scratch, mut passed, mut surprises) = (Scratch::new()?, 0, Vec::new());
+    for batch in tests.chunks(NATIVE_PROGRAMS_MAX) {
+        let mut files = Vec::new();
+        for (index, test) in batch.iter().enumerate() {
+            files.push(scratch.path().join(format!("test{index}.wasm")));
+            fs::write(&files[index], stripped(&fs::read(test)?))?;
+        }
+        let mut node = Node::boot(engine, &files)?;
+        for (index, test) in batch.iter().enumerate() {
+            let title = test.file_stem().context("no name")?.to_string_lossy();
+            let known = EXPECTED_FAILURES.iter().find(|(name, _)| *name == title);
+            match (run_test(&mut node, test, &format!("test{index}")), known) {
+                (Ok(()), None) => passed += 1,
+                (Err(_), Some((_, why))) => println!("{title} fails: {why}"),
+                (outcome, _) => surprises.push(format!("{title}: {outcome:?}")),
+            }
+        }
+        node.guest.is_well()?;
+    }
+    println!("{engine}: {passed} of {} passed", tests.len());
+    ensure!(surprises.is_empty(), "{surprises:#?}");
+    Ok(())
+}
+
+#[test]
+fn the_public_suite_runs_interpreted() {
+    run("interpreter").unwrap();
+}
+
+#[test]
+fn the_public_suite_runs_compiled() {
+    run("native").unwrap();
+}

@@ -1,0 +1,223 @@
+//! `bench containers`: the same programs in RayOS, in Wasmtime on Linux, and as native processes there.
+
+mod node;
+mod programs;
+
+use std::cell::{Cell, RefCell};
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::rc::Rc;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, ensure};
+
+use super::comparison::{Bench, Comparison, Contender, Sample};
+use super::net::guest::GUEST;
+use super::net::load::{HTTP_CONNECTIONS, ask_pages};
+use super::quantity::{Promise, Unit};
+use crate::namespace::Namespace;
+use crate::workspace::Scratch;
+use node::{Node, Runtime};
+
+const FIRST_PORT: u16 = 20_000;
+const MANY: u16 = 128;
+/// A run's cold start is the median of so many.
+const STARTS: usize = 9;
+const ANSWER_WITHIN: Duration = Duration::from_secs(120);
+/// Between two attempts to connect. Each one costs the guest some time.
+const AGAIN: Duration = Duration::from_millis(1);
+const PAGE: &[u8] = b"\r\n\r\nhello from /first\n";
+
+/// A runtime in its guest.
+struct System {
+    name: &'static str,
+    runtime: Runtime,
+    place: Rc<RefCell<(Node, Namespace)>>,
+    /// What each of the many servers took when they were started last.
+    bytes_each: Cell<Option<f64>>,
+}
+
+type Measure = fn(&System, &mut Node, &Namespace) -> anyhow::Result<f64>;
+
+pub fn bench() -> anyhow::Result<Bench> {
+    let scratch = Scratch::new().context("cannot create a temporary directory")?;
+    let modules = programs::modules(scratch.path())?;
+    let rayos = Rc::new(RefCell::new(Node::boot_rayos(&modules)?));
+    let linux = Rc::new(RefCell::new(Node::boot_linux(&modules)?));
+    let [rayos, wasmtime, epochs, native] = [
+        ("RayOS", Runtime::RayOs, rayos),
+        ("Wasmtime", Runtime::Wasmtime, linux.clone()),
+        (
+            "Wasmtime, interruptible",
+            Runtime::WasmtimeEpochs,
+            linux.clone(),
+        ),
+        ("native", Runtime::Native, linux),
+    ]
+    .map(|(name, runtime, place)| {
+        Rc::new(System {
+            name,
+            runtime,
+            place,
+            bytes_each: Cell::default(),
+        })
+    });
+    let mut comparisons = Vec::new();
+    let mut add = |conditions: &str, measure: Measure, unit, promise, others: &[&Rc<System>]| {
+        let others = others.iter().map(|peer| (*peer, Promise::Nothing));
+        for (peer, promise) in [(&wasmtime, promise)].into_iter().chain(others) {
+            comparisons.push(Comparison {
+                conditions: conditions.to_string(),
+                ours: contender(rayos.clone(), measure),
+                peer: contender(peer.clone(), measure),
+                unit,
+                promise,
+            });
+        }
+    };
+    let (rate, others) = (Unit::PerSecond("requests"), &[&native]);
+    add(
+        "cold start",
+        cold_start,
+        Unit::Time,
+        Promise::AtMost(0.2),
+        others,
+    );
+    add(
+        "HTTP handler",
+        requests,
+        rate,
+        Promise::AtLeast(2.0),
+        others,
+    );
+    add(
+        "start of 128",
+        start_many,
+        Unit::Time,
+        Promise::Nothing,
+        others,
+    );
+    add(
+        "memory of each",
+        bytes_each,
+        Unit::Bytes,
+        Promise::Nothing,
+        others,
+    );
+    let mut notes = vec![format!(
+        "Modules are compiled beforehand. RayOS and Wasmtime (the library of {}, in a minimal server) start an instance for each request; the native server calls a function. `wrk` asks over {HTTP_CONNECTIONS} connections that stay. A start lasts from the typed command to the first answer.",
+        programs::WASMTIME
+    )];
+    if programs::coremark().is_some() {
+        let measure: Measure = |system, node, _| node.coremark(system.runtime);
+        add(
+            "CoreMark",
+            measure,
+            Unit::PerSecond("iterations"),
+            Promise::AtLeast(0.95),
+            &[&epochs, &native],
+        );
+    } else {
+        notes.push("CoreMark was not run: RAYOS_COREMARK names no folder with its sources.".into());
+    }
+    Ok(Bench {
+        name: "containers",
+        notes,
+        comparisons,
+    })
+}
+
+fn contender(system: Rc<System>, measure: Measure) -> Contender {
+    Contender {
+        name: system.name.to_string(),
+        measure: Box::new(move || {
+            let (node, namespace) = &mut *system.place.borrow_mut();
+            node.guest.resume()?;
+            let value = measure(&system, node, namespace);
+            node.stop_servers()?;
+            node.guest.pause()?;
+            Ok(Sample {
+                value: value?,
+                command_line: node.guest.command_line().to_string(),
+            })
+        }),
+    }
+}
+
+fn cold_start(system: &System, node: &mut Node, namespace: &Namespace) -> anyhow::Result<f64> {
+    let mut times = [0.0; STARTS];
+    for time in &mut times {
+        *time = start(system, node, namespace, FIRST_PORT)?;
+        node.stop_servers()?;
+    }
+    times.sort_by(f64::total_cmp);
+    Ok(times[STARTS / 2])
+}
+
+fn requests(system: &System, node: &mut Node, namespace: &Namespace) -> anyhow::Result<f64> {
+    start(system, node, namespace, FIRST_PORT)?;
+    Ok(ask_pages(namespace, GUEST, FIRST_PORT)?.per_second)
+}
+
+fn start_many(system: &System, node: &mut Node, namespace: &Namespace) -> anyhow::Result<f64> {
+    system.bytes_each.set(None);
+    let (free, begun) = (node.free_bytes()?, Instant::now());
+    let mut ports = FIRST_PORT..FIRST_PORT + MANY;
+    ports
+        .clone()
+        .try_for_each(|port| node.start_server(system.runtime, port))?;
+    namespace.within(|| ports.try_for_each(|port| first_answer(port).map(drop)))??;
+    let took = begun.elapsed();
+    system
+        .bytes_each
+        .set(Some((free - node.free_bytes()?) / f64::from(MANY)));
+    Ok(took.as_secs_f64())
+}
+
+fn bytes_each(system: &System, _: &mut Node, _: &Namespace) -> anyhow::Result<f64> {
+    system.bytes_each.get().context("the servers did not start")
+}
+
+/// Seconds from the command to the first answer, which may come before the command has ended.
+fn start(
+    system: &System,
+    node: &mut Node,
+    namespace: &Namespace,
+    port: u16,
+) -> anyhow::Result<f64> {
+    thread::scope(|scope| {
+        let client = scope.spawn(|| namespace.within(|| first_answer(port)));
+        let begun = Instant::now();
+        node.start_server(system.runtime, port)?;
+        let answered = client.join().ok().context("the client broke")???;
+        Ok((answered - begun).as_secs_f64())
+    })
+}
+
+/// Connects until the port is open, and says when the page had come.
+fn first_answer(port: u16) -> anyhow::Result<Instant> {
+    let begun = Instant::now();
+    let mut stream = loop {
+        // A closed port is silent on RayOS, and refuses on Linux; both are asked equally often.
+        let (attempt, pause) = (Instant::now(), AGAIN.max(begun.elapsed() / 20));
+        match TcpStream::connect_timeout(&(GUEST, port).into(), pause) {
+            Ok(stream) => break stream,
+            Err(error) => ensure!(begun.elapsed() < ANSWER_WITHIN, "port {port}: {error}"),
+        }
+        thread::sleep(pause.saturating_sub(attempt.elapsed()));
+    };
+    stream.set_read_timeout(Some(ANSWER_WITHIN))?;
+    stream.write_all(b"GET /first HTTP/1.1\r\nHost: guest\r\n\r\n")?;
+    let (mut answer, mut piece) = (Vec::new(), [0; 1024]);
+    while !answer.ends_with(PAGE) {
+        let count = stream.read(&mut piece)?;
+        ensure!(
+            count > 0,
+            "wrong answer: {}",
+            String::from_utf8_lossy(&answer)
+        );
+        answer.extend_from_slice(&piece[..count]);
+    }
+    Ok(Instant::now())
+}

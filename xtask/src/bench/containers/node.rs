@@ -1,0 +1,191 @@
+//! A guest that starts and stops the benchmark's programs, whichever system it runs.
+
+use std::fs;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+
+use super::programs;
+use crate::bench::disk::image::Image;
+use crate::bench::guest::{Guest, table};
+use crate::bench::net::guest::{GUEST, PREFIX, network, shape};
+use crate::bench::net::linux_guest::{self, MARKER};
+use crate::examples::succeed;
+use crate::namespace::Namespace;
+use crate::qemu::devices::{Device, Role};
+use crate::{compile, workspace};
+
+const WITHIN: Duration = Duration::from_secs(120);
+const MEMORY_MIB: u32 = 1024;
+const DISK_MIB: usize = 128;
+const TOKEN: &str = "benchmark-of-containers";
+/// The seeds of a performance run, and its iterations.
+const COREMARK_ARGUMENTS: &str = "0 0 0x66 4000";
+/// What CoreMark computes from those seeds.
+const COREMARK_SUMS: [&str; 3] = ["0xe714", "0x1fd7", "0x8e3a"];
+
+/// Linux compiles the modules for its own processor, and then does what it is told.
+const SHELL: &str = r#"/bin/busybox --install -s /bin
+stty -echo
+for module in /*.wasm; do wasmtime compile $module $module.code; done
+[ -f /coremark.wasm ] && EPOCHS=1 wasmtime compile /coremark.wasm /epochs.code
+echo 'services run'
+while read -r line; do eval "$line"; echo '<done>'; done"#;
+
+/// What runs a program.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Runtime {
+    RayOs,
+    Wasmtime,
+    /// With checks in its code that let it be interrupted.
+    WasmtimeEpochs,
+    Native,
+}
+
+pub struct Node {
+    pub guest: Guest,
+    /// Of the servers that run.
+    ports: Vec<u16>,
+    _image: Option<Image>,
+}
+
+impl Node {
+    pub fn boot_rayos(modules: &[(&str, PathBuf)]) -> anyhow::Result<(Node, Namespace)> {
+        let namespace = network()?;
+        let disks = workspace::cache().join("bench-disks");
+        let image = Image::make(&disks, "containers.img", DISK_MIB)?;
+        let mut codes = Vec::new();
+        for (_, module) in modules {
+            codes.push(compile::program(module, &module.with_extension("native"))?);
+        }
+        let shape = shape(&namespace)
+            .memory_mib(MEMORY_MIB)
+            .setting(&format!("ip={GUEST}/{PREFIX} token={TOKEN}"))
+            .setting(&compile::trust_all(&codes))
+            .virtio(Device::new("disk0", Role::Disk(image.path().to_path_buf())));
+        let mut guest = Guest::boot_rayos(shape)?;
+        guest.lay_out()?;
+        for ((name, _), code) in modules.iter().zip(&codes) {
+            let mut curl = namespace.command("curl")?;
+            curl.args([
+                "-fsS",
+                "--noproxy",
+                "*",
+                "--retry",
+                "5",
+                "--retry-all-errors",
+            ]);
+            curl.args(["--oauth2-bearer", TOKEN, "-T"]).arg(&code.path);
+            succeed(curl.arg(format!("http://{GUEST}/images/{name}")))?;
+        }
+        Ok((Node::paused(guest, Some(image))?, namespace))
+    }
+
+    pub fn boot_linux(modules: &[(&str, PathBuf)]) -> anyhow::Result<(Node, Namespace)> {
+        let namespace = network()?;
+        let linux = linux_guest::with_servers("containers", &[], SHELL, |root| {
+            for (name, module) in modules {
+                fs::copy(module, root.join(format!("{name}.wasm")))?;
+            }
+            programs::fill_linux(root)
+        })?;
+        let shape = shape(&namespace)
+            .memory_mib(MEMORY_MIB)
+            .setting(&format!("net.ifnames=0 address={GUEST}/{PREFIX}"));
+        let guest = Guest::boot_linux(shape, &linux.kernel, &linux.initramfs, MARKER)?;
+        Ok((Node::paused(guest, None)?, namespace))
+    }
+
+    fn paused(mut guest: Guest, image: Option<Image>) -> anyhow::Result<Node> {
+        guest.pause()?;
+        Ok(Node {
+            guest,
+            ports: Vec::new(),
+            _image: image,
+        })
+    }
+
+    fn tell(&mut self, line: &str) -> anyhow::Result<String> {
+        match self.guest.is_rayos() {
+            true => Ok(self.guest.ask_rayos(line, WITHIN)?.to_string()),
+            false => self.guest.tell_linux(line, "<done>", WITHIN),
+        }
+    }
+
+    pub fn start_server(&mut self, runtime: Runtime, port: u16) -> anyhow::Result<()> {
+        self.tell(&match runtime {
+            Runtime::RayOs => format!(
+                "containers run handler --name s{port} --port {port} --handler cgi --memory 1M"
+            ),
+            Runtime::Native => format!("native {port} &"),
+            _ => format!("wasmtime serve /handler.wasm.code {port} &"),
+        })?;
+        self.ports.push(port);
+        Ok(())
+    }
+
+    pub fn stop_servers(&mut self) -> anyhow::Result<()> {
+        let ports = std::mem::take(&mut self.ports);
+        if !self.guest.is_rayos() {
+            let line =
+                "while pidof wasmtime native >/dev/null; do killall -q -9 wasmtime native; done";
+            return self.tell(line).map(drop);
+        }
+        for port in ports {
+            self.tell(&format!("containers stop s{port}"))?;
+            self.tell(&format!("containers remove s{port}"))?;
+        }
+        Ok(())
+    }
+
+    /// Of the whole machine.
+    pub fn free_bytes(&mut self) -> anyhow::Result<f64> {
+        if !self.guest.is_rayos() {
+            // Pages that wait in the lists of a core are free, but not a part of `MemFree`.
+            let sum =
+                "awk '/pages free|count:/ { n += $NF } END { print \"free\", n }' /proc/zoneinfo";
+            return Ok(number_after(&self.tell(sum)?, "free")? * 4096.0);
+        }
+        let document = self.guest.ask_rayos("mem", WITHIN)?;
+        let field = |title: &str, key: &str| {
+            let value = table(&document, title).and_then(|it| it["fields"][key].as_f64());
+            value.with_context(|| format!("no {key} in {document}"))
+        };
+        Ok(
+            field("memory", "free_bytes")? + field("memory", "heap_bytes")?
+                - field("heap", "heap_used_bytes")?,
+        )
+    }
+
+    /// Iterations a second, by the guest's clock.
+    pub fn coremark(&mut self, runtime: Runtime) -> anyhow::Result<f64> {
+        let command = match runtime {
+            Runtime::RayOs => {
+                // `exec` waits for the output, but needs a container to run beside.
+                self.tell("containers run coremark -- 0 0 0x66 1")?;
+                "containers exec coremark --"
+            }
+            Runtime::Wasmtime => "wasmtime run /coremark.wasm.code",
+            Runtime::WasmtimeEpochs => "EPOCHS=1 wasmtime run /epochs.code",
+            Runtime::Native => "coremark",
+        };
+        let said = self.tell(&format!("{command} {COREMARK_ARGUMENTS}"))?;
+        if runtime == Runtime::RayOs {
+            self.tell("containers remove coremark")?;
+        }
+        let is_right = COREMARK_SUMS.map(|sum| said.contains(&format!(": {sum}")));
+        ensure!(
+            !is_right.contains(&false),
+            "CoreMark's results are wrong: {said}"
+        );
+        number_after(&said, "Iterations/Sec")
+    }
+}
+
+fn number_after(text: &str, key: &str) -> anyhow::Result<f64> {
+    let rest = text.split_once(key).map_or("", |(_, rest)| rest);
+    let mut words = rest.split(|it: char| !it.is_ascii_digit() && it != '.');
+    let number = words.find_map(|word| word.parse().ok());
+    number.with_context(|| format!("no {key} in {text}"))
+}

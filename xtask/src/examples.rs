@@ -1,0 +1,103 @@
+//! Builds WebAssembly programs, such as those in `examples`, for tests and benchmarks.
+//!
+//! Zig, which compiles C as well, and AssemblyScript are fetched into the target directory on first use.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use anyhow::{Context, bail, ensure};
+
+use crate::deadline::Deadline;
+use crate::{process, workspace};
+
+const WITHIN: Duration = Duration::from_secs(15 * 60);
+const ZIG: &str = "ziglang==0.15.2";
+const ASSEMBLYSCRIPT: &str = "assemblyscript@0.28.20";
+
+/// Builds a source file of this tree; the module is put into `directory`.
+pub fn build(source: &str, directory: &Path) -> anyhow::Result<PathBuf> {
+    let name = source.rsplit('/').next().unwrap_or(source);
+    let module = directory.join(format!("{}.wasm", name.replace('.', "-")));
+    let output = module.display().to_string();
+    let mut command = match source.rsplit('.').next() {
+        Some("c") => c_compiler()?,
+        Some("zig") => tool(
+            zig()?,
+            "build-exe -target wasm32-wasi -OReleaseSmall --stack 65536",
+        ),
+        Some("ts") => tool(assemblyscript()?, "--runtime stub --use abort="),
+        Some("rs") => tool(
+            "rustc".into(),
+            "--edition 2024 --target wasm32-wasip1 -O -Cstrip=symbols -Clink-arg=-zstack-size=65536",
+        ),
+        _ => bail!("no compiler is known for {source}"),
+    };
+    match source.ends_with(".zig") {
+        true => command.arg(format!("-femit-bin={output}")),
+        false => command.args(["-o", &output]),
+    };
+    succeed(command.arg(source).current_dir(workspace::root()))?;
+    Ok(module)
+}
+
+pub fn c_compiler() -> anyhow::Result<Command> {
+    Ok(tool(
+        zig()?,
+        "cc -target wasm32-wasi -O2 -s -Wl,-z,stack-size=65536",
+    ))
+}
+
+fn tool(program: PathBuf, options: &str) -> Command {
+    let mut command = Command::new(program);
+    let cache = workspace::cache().join("zig");
+    command.args(options.split(' '));
+    command.envs(["ZIG_GLOBAL_CACHE_DIR", "ZIG_LOCAL_CACHE_DIR"].map(|name| (name, &cache)));
+    command
+}
+
+fn zig() -> anyhow::Result<PathBuf> {
+    Ok(python_package(ZIG)?.join("ziglang/zig"))
+}
+
+fn assemblyscript() -> anyhow::Result<PathBuf> {
+    let directory = install(
+        "npm",
+        &["--no-audit", "--no-fund", "--prefix"],
+        ASSEMBLYSCRIPT,
+    )?;
+    Ok(directory.join("node_modules/.bin/asc"))
+}
+
+/// The directory with a package's files.
+pub fn python_package(package: &str) -> anyhow::Result<PathBuf> {
+    install("pip", &["--no-deps", "--no-compile", "--target"], package)
+}
+
+fn install(program: &str, options: &[&str], package: &str) -> anyhow::Result<PathBuf> {
+    let packages = workspace::cache().join("packages");
+    let directory = packages.join(package);
+    if !directory.exists() {
+        eprintln!("+ {program} install {package}");
+        // An interrupted download must not pass for the package.
+        let part = packages.join(format!("{package}.part"));
+        succeed(
+            Command::new(program)
+                .arg("install")
+                .args(options)
+                .arg(&part)
+                .arg(package),
+        )?;
+        fs::rename(part, &directory)?;
+    }
+    Ok(directory)
+}
+
+/// Runs a tool; its failure is an error with what it has said.
+pub fn succeed(command: &mut Command) -> anyhow::Result<()> {
+    let shown = process::shown(command.get_program(), command.get_args());
+    let said = process::ask(command, Deadline::after(WITHIN)).context(shown.clone())?;
+    ensure!(said.success, "{shown}: {}", said.stderr.trim());
+    Ok(())
+}
