@@ -3,10 +3,11 @@
 use super::Containers;
 use super::image_commands::{self, LIMIT, remembered, sweep};
 use super::images::{Image, parse_name, stem};
+use super::options::{CHANGEABLE, OPTIONS};
 use super::program::Program;
 use super::pull::Download;
 use super::registry::Reference;
-use super::settings::{CHANGEABLE, OPTIONS, Settings};
+use super::settings::Settings;
 use crate::base::digest::Hex;
 use crate::base::report::{Report, Value};
 use crate::base::subject::Subject;
@@ -23,7 +24,7 @@ pub const ROWS: Rows = &[command(
     Group::Workloads,
     "containers",
     "run WebAssembly programs",
-    "IMAGE is a program that was stored with pull or by HTTP, a .wasm file of the exchange partition, or HOST/NAME:TAG in a registry, built for wasm32-wasip1. Options of run and create: --name NAME, --port PORT[:INNER], --env NAME=VALUE, --volume FOLDER:PATH, --secret NAME, --pod POD, --tenant TENANT, --expose PORT, --connect HOST:PORT, --health, --startup, --liveness or --readiness /PATH|tcp|exec:ARGUMENTS, --memory SIZE, --cpu SHARE, --disk SIZE, --bandwidth SIZE, --project FILE, --restart never|on-failure|always, and -- before the program's own arguments.",
+    "IMAGE is a program that was stored with pull or by HTTP, a .wasm file of the exchange partition, or HOST/NAME:TAG in a registry, built for wasm32-wasip1. Options of run and create: --name NAME, --port PORT[:INNER], --handler cgi, --env NAME=VALUE, --volume FOLDER:PATH, --secret NAME, --pod POD, --tenant TENANT, --expose PORT, --connect HOST:PORT, --health, --startup, --liveness or --readiness /PATH|tcp|exec:ARGUMENTS, --memory SIZE, --cpu SHARE, --disk SIZE, --bandwidth SIZE, --project FILE, --restart never|on-failure|always, and -- before the program's own arguments.",
     actions! {
         "list" [] "list containers", LOOK, look(list);
         "run" [required("IMAGE", Word::File), any_number_of("OPTION", Word::Phrase(offer))]
@@ -55,6 +56,7 @@ fn offer(words: &[&str], offer: &mut dyn FnMut(&'static str)) {
         Some(&"--restart") => ["never", "on-failure", "always"]
             .into_iter()
             .for_each(offer),
+        Some(&"--handler") => offer("cgi"),
         Some(last) if OPTIONS.contains(last) => {}
         _ => OPTIONS.iter().copied().for_each(offer),
     }

@@ -200,6 +200,7 @@ impl Service {
                 };
                 return self.add("--restart", policy.into());
             }
+            ("x-handler", []) => "--handler",
             ("ports", []) => "--port",
             ("environment", []) => "--env",
             ("volumes", []) => "--volume",

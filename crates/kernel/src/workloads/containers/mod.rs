@@ -11,6 +11,7 @@ mod compiler;
 mod compose;
 mod container;
 mod file_work;
+mod handler;
 mod image_commands;
 mod images;
 mod interpreted;
@@ -21,6 +22,7 @@ mod memory;
 mod meter;
 #[cfg(target_os = "none")]
 mod native;
+mod options;
 mod outgoing;
 mod pipe;
 mod pods;
@@ -103,6 +105,10 @@ counters! {
         connections_denied,
         /// Containers refused because a limit was reached.
         refused,
+        /// HTTP requests that handlers have answered.
+        requests_answered,
+        /// HTTP requests to handlers that were refused, or whose program failed.
+        requests_failed,
     }
 }
 

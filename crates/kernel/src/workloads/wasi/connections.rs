@@ -52,6 +52,8 @@ pub enum Dial {
 pub struct Connection {
     pub received: Queue<u8, WINDOW_BYTES>,
     pub sent: Queue<u8, WINDOW_BYTES>,
+    /// The client's address and the node's port, if it came over the network.
+    pub ends: Option<(IpAddr, u16)>,
     /// Nothing more comes.
     pub is_ended: bool,
     /// The other side is gone.
