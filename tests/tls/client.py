@@ -108,12 +108,14 @@ def nonsense_ends_its_connection():
 
 def others_are_served_during_a_flood():
     for data in [hello(), b"\x16\x03\x01\x40\x00" + bytes(16_000)]:
-        with contextlib.ExitStack() as held:
+        with contextlib.ExitStack() as held, connect() as old:
+            ask(old)
             for _ in range(200):
                 with contextlib.suppress(ConnectionError):
                     held.enter_context(dial()).sendall(data)
-            with connect() as stream:
-                ask(stream)
+            with connect() as new:
+                ask(new)
+            ask(old)
 
 
 sessions_are_resumed()

@@ -4,7 +4,7 @@ use alloc::collections::VecDeque;
 use spin::mutex::SpinMutex;
 
 /// The oldest entry makes room.
-const ENTRIES_MAX: usize = 64;
+const ENTRIES_MAX: usize = 32;
 
 #[derive(Debug)]
 pub struct Cache<K, V>(SpinMutex<VecDeque<(K, V)>>);

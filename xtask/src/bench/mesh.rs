@@ -15,8 +15,8 @@ use super::net::guest::{GUEST, HOST, PREFIX, network, shape};
 use super::net::linux_guest::{self, MARKER, NGINX};
 use super::net::load::{HTTP_CONNECTIONS, ask_pages, ask_url, shake_hands};
 use super::quantity::{Promise, Unit};
-use crate::deadline::Deadline;
 use super::runs::{Measured, NO_WORSE, Party, Report, Value, compare};
+use crate::deadline::Deadline;
 use crate::namespace::Namespace;
 use crate::process;
 use crate::qemu::devices::{Device, Role};
@@ -104,11 +104,15 @@ echo 'services run'
 struct Way {
     rayos: u16,
     linux: u16,
-load: Load,
+    load: Load,
 }
 
 #[derive(Clone, Copy)]
-enum Load { Requests, TlsRequests, Handshakes }
+enum Load {
+    Requests,
+    TlsRequests,
+    Handshakes,
+}
 
 /// A guest between the client and the server, which are both on its network.
 struct Proxy {
@@ -127,27 +131,37 @@ struct Backend {
 pub fn bench() -> anyhow::Result<Bench> {
     let share = |proxy| Rc::new(RefCell::new(proxy));
     let (rayos, linux) = (share(boot_rayos()?), share(boot_linux()?));
-let tcp = [("HAProxy", CONNECTIONS)];
-let http = [("HAProxy", REQUESTS), ("nginx", REQUESTS_OF_NGINX)];
-let https = [("HAProxy", TLS), ("nginx", TLS_OF_NGINX)];
-let mut comparisons = Vec::new();
-for (passed_on, load, own, port, peers) in [
-("TCP connections", Load::Requests, "lb", CONNECTIONS, &tcp[..]),
-("HTTP requests", Load::Requests, "mesh", REQUESTS, &http),
-("HTTPS requests", Load::TlsRequests, "mesh", TLS, &https),
-("new TLS connections", Load::Handshakes, "mesh", TLS, &https),
-] {
-let ours: Party<Way> = (own.to_string(), rayos.clone());
-let values = match load {
-Load::Handshakes => CONNECTION_RATE,
-_ => NO_WORSE,
-};
-for (name, peer_port) in peers {
-let peer: Party<Way> = (name.to_string(), linux.clone());
-let way = Way { rayos: port, linux: *peer_port, load };
-comparisons.extend(compare(passed_on, way, &ours, &peer, values));
-}
-}
+    let tcp = [("HAProxy", CONNECTIONS)];
+    let http = [("HAProxy", REQUESTS), ("nginx", REQUESTS_OF_NGINX)];
+    let https = [("HAProxy", TLS), ("nginx", TLS_OF_NGINX)];
+    let mut comparisons = Vec::new();
+    for (passed_on, load, own, port, peers) in [
+        (
+            "TCP connections",
+            Load::Requests,
+            "lb",
+            CONNECTIONS,
+            &tcp[..],
+        ),
+        ("HTTP requests", Load::Requests, "mesh", REQUESTS, &http),
+        ("HTTPS requests", Load::TlsRequests, "mesh", TLS, &https),
+        ("new TLS connections", Load::Handshakes, "mesh", TLS, &https),
+    ] {
+        let ours: Party<Way> = (own.to_string(), rayos.clone());
+        let values = match load {
+            Load::Handshakes => CONNECTION_RATE,
+            _ => NO_WORSE,
+        };
+        for (name, peer_port) in peers {
+            let peer: Party<Way> = (name.to_string(), linux.clone());
+            let way = Way {
+                rayos: port,
+                linux: *peer_port,
+                load,
+            };
+            comparisons.extend(compare(passed_on, way, &ours, &peer, values));
+        }
+    }
     Ok(Bench {
         name: "mesh",
         notes: vec![format!(
@@ -176,7 +190,7 @@ fn boot_rayos() -> anyhow::Result<Proxy> {
         &format!("lb add proxy {HOST}:9000"),
         &format!("mesh register backend {HOST}:9000"),
         "mesh route all --to backend",
-"tls reload",
+        "tls reload",
     ] {
         guest.ask_rayos(line, ASK_WITHIN)?;
     }
@@ -192,7 +206,7 @@ fn boot_linux() -> anyhow::Result<Proxy> {
             HAPROXY_CONF.replace("HOST", &host),
         )?;
         fs::write(root.join("nginx.conf"), NGINX_CONF.replace("HOST", &host))?;
-fs::write(root.join("tls.pem"), certificate()?)?;
+        fs::write(root.join("tls.pem"), certificate()?)?;
         Ok(())
     })?;
     let shape = shape(&namespace)
@@ -205,11 +219,13 @@ fs::write(root.join("tls.pem"), certificate()?)?;
 
 /// A certificate and its key, of the kind that a node issues itself.
 fn certificate() -> anyhow::Result<String> {
-let mut openssl = Command::new("openssl");
-openssl.args("req -x509 -noenc -subj /CN=linux -newkey ec -pkeyopt group:P-256 -keyout -".split(' '));
-let said = process::ask(&mut openssl, Deadline::after(ASK_WITHIN))?;
-ensure!(said.success, "openssl: {}", said.stderr);
-Ok(said.stdout)
+    let mut openssl = Command::new("openssl");
+    openssl.args(
+        "req -x509 -noenc -subj /CN=linux -newkey ec -pkeyopt group:P-256 -keyout -".split(' '),
+    );
+    let said = process::ask(&mut openssl, Deadline::after(ASK_WITHIN))?;
+    ensure!(said.success, "openssl: {}", said.stderr);
+    Ok(said.stdout)
 }
 
 impl Proxy {
@@ -255,11 +271,11 @@ impl Measured<Way> for Proxy {
         };
         self.guest.resume()?;
         let https = format!("https://{GUEST}:{port}/");
-let report = match way.load {
-Load::Requests => ask_pages(&self.namespace, GUEST, port),
-Load::TlsRequests => ask_url(&self.namespace, &https),
-Load::Handshakes => shake_hands(&self.namespace, &https),
-};
+        let report = match way.load {
+            Load::Requests => ask_pages(&self.namespace, GUEST, port),
+            Load::TlsRequests => ask_url(&self.namespace, &https),
+            Load::Handshakes => shake_hands(&self.namespace, &https),
+        };
         self.guest.pause()?;
         report
     }

@@ -167,6 +167,23 @@ impl Network {
         work(&mut streams, &mut OutletDatagrams(&outlet));
     }
 
+    /// Lends the connections that exist or wait at these ports; none can be opened. Unlike `with_sockets`, it leaves the
+    /// device handlers to the caller.
+    pub fn with_open_streams(
+        &mut self,
+        now: Instant,
+        services: &ServicePorts,
+        work: impl FnOnce(&mut dyn Streams),
+    ) {
+        let plain = TcpStreams {
+            now,
+            tcp: &mut self.tcp,
+            ports: services,
+            source_of: &mut |_| None,
+        };
+        work(&mut TlsStreams::new(plain, &mut self.tls));
+    }
+
     /// The kernel's addresses on its ports, without the link-local ones of IPv6.
     pub fn addresses(&self) -> impl Iterator<Item = IpAddr> {
         let interfaces = self.stack.interfaces.iter().map(|(_, known)| known);

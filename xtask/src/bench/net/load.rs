@@ -197,10 +197,19 @@ pub fn ask_url(namespace: &Namespace, url: &str) -> anyhow::Result<Report> {
 /// Each request has a new connection with a full handshake; `wrk` would resume sessions. Only the rate is measured.
 pub fn shake_hands(namespace: &Namespace, url: &str) -> anyhow::Result<Report> {
     let mut h2load = namespace.command("h2load")?;
-    h2load.args(["--h1", "-HConnection: close", &format!("-c{HTTP_CONNECTIONS}"), &format!("-n{HANDSHAKES}"), url]);
+    h2load.args([
+        "--h1",
+        "-HConnection: close",
+        &format!("-c{HTTP_CONNECTIONS}"),
+        &format!("-n{HANDSHAKES}"),
+        url,
+    ]);
     let began = Instant::now();
     let said = process::ask(&mut h2load, Deadline::after(2 * SILENCE_MAX))?.stdout;
-    ensure!(said.contains(&format!(" {HANDSHAKES} 2xx")), "h2load: {said}");
+    ensure!(
+        said.contains(&format!(" {HANDSHAKES} 2xx")),
+        "h2load: {said}"
+    );
     Ok(Report {
         per_second: f64::from(HANDSHAKES) / began.elapsed().as_secs_f64(),
         p50: f64::NAN,

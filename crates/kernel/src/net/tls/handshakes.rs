@@ -22,6 +22,8 @@ use rayos_tls::{Buffers, Config, Connection, Role, TlsError};
 const COST: Duration = Duration::from_micros(300);
 /// A flight has fewer, unless it was cut into pieces.
 const RECORDS_A_JOB: usize = 8;
+/// What follows a handshake may be a long upload, which stays with TCP.
+const BYTES_A_JOB: usize = 8 * 1024;
 
 pub type Turn = (Client, Instant, StreamId);
 type Computed = (Result<Box<Connection>, TlsError>, Buffers);
@@ -69,6 +71,9 @@ impl Tls {
                     break;
                 }
                 has_work = true;
+                if link.buffers.incoming.len() >= BYTES_A_JOB {
+                    break;
+                }
             }
         }
         // A client that has left behind its hello is not worth a signature.

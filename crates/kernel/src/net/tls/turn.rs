@@ -3,8 +3,10 @@
 use super::link::{Link, Owner, Reason, Stage};
 use super::{AUDIENCE, PATIENCE, TLS_BYTES_A_TICK, Tick, Tls};
 use crate::base::time::{Duration, Instant};
+use crate::net::fairness::Client;
 use crate::net::stream::{StreamId, StreamState};
 use crate::net::tcp::Tcp;
+use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use rayos_tls::{Buffers, Connection};
 
@@ -210,13 +212,26 @@ impl Tls {
         }
     }
 
-    /// Frees an eighth of the memory. Those that have held the most for the longest without progress go first.
+    /// Frees an eighth of the memory. The address that holds the most pays first: with its handshakes, then with what
+    /// has held the most for the longest without progress.
     fn evict(&mut self, tcp: &mut Tcp) {
+        let mut held = BTreeMap::<Client, usize>::new();
+        for link in self.links.iter() {
+            *held.entry(Client::of(link.peer.address)).or_default() += link.bytes();
+        }
+        let weigh = |link: &Link| {
+            let idle_ms = self.tick.now.since(link.moved).as_millis() + 1;
+            let is_new = link.state() == StreamState::Connecting;
+            (
+                held[&Client::of(link.peer.address)],
+                is_new,
+                idle_ms * link.bytes() as u64,
+            )
+        };
         let links = self
             .links
             .iter()
             .filter(|it| !matches!(it.stage, Stage::Failed(_)));
-        let weigh = |it: &Link| (self.tick.now.since(it.moved).as_millis() + 1) * it.bytes() as u64;
         let mut weighed: Vec<_> = links.map(|it| (weigh(it), it.id)).collect();
         weighed.sort_unstable();
         while self.links.bytes() > self.bytes_max / 8 * 7

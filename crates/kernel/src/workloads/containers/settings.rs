@@ -1,12 +1,13 @@
 //! What somebody wants of a container, such as `--name web --port 8081`.
 
 use super::images::stem;
-use super::probe::Question;
+use super::options::OPTIONS;
+use super::outgoing::Destination;
+use super::probe_settings::{ProbeSettings, Question};
 use crate::base::digest::Digest;
 use crate::base::fixed::Text;
-use crate::base::quantity::Quantity;
-use crate::base::unit::Unit;
-use crate::subsystem::{Failure, shown};
+use crate::base::tenant::Tenant;
+use crate::subsystem::Failure;
 use crate::workloads::name::{self, Name};
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -14,21 +15,6 @@ use alloc::vec::Vec;
 
 /// By which a program's memory may grow unless somebody says otherwise.
 const GROWTH_USUAL: usize = 4 << 20;
-
-pub const OPTIONS: [&str; 9] = [
-    "--name",
-    "--port",
-    "--env",
-    "--volume",
-    "--health",
-    "--memory",
-    "--cpu",
-    "--restart",
-    "--",
-];
-
-/// Those that can be changed later.
-pub const CHANGEABLE: [&str; 3] = ["--memory", "--cpu", "--restart"];
 
 /// What happens when its program has ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -57,17 +43,37 @@ pub struct Settings {
     pub image: String,
     /// Its program, whatever the image is called by now.
     pub digest: Digest,
+    pub pod: Option<Name>,
+    pub tenant: Tenant,
+    /// The Compose file that it belongs to.
+    pub project: Option<String>,
+    /// The container for which it runs as `exec` or as a probe. Such a one is not kept on the disk.
+    pub beside: Option<Name>,
+    /// The number that each of `ports` has in the container.
+    pub inner_ports: Vec<u16>,
+    /// Ports that only its pod reaches.
+    pub exposed: Vec<u16>,
+    /// Where it may connect to.
+    pub destinations: Vec<Destination>,
+    /// Of the node.
     pub ports: Vec<u16>,
+    /// The node speaks HTTP at its ports, and runs the program for each request.
+    pub is_handler: bool,
     pub environment: Vec<String>,
     /// Volumes, with the paths where the program finds them.
     pub volumes: Vec<(Name, String)>,
-    /// How it is found out whether the program is well.
-    pub health: Option<Question>,
+    pub secrets: Vec<Name>,
+    /// At most one of each kind.
+    pub probes: Vec<ProbeSettings>,
     pub arguments: Vec<String>,
     /// What its memory may grow to; 0 if nobody has said it.
     pub memory_bytes: usize,
     /// Of one core, in per cent.
     pub cpu_percent: u64,
+    /// What its files and volumes may take together.
+    pub disk_bytes: Option<u64>,
+    /// Both directions together.
+    pub network_bytes_per_s: Option<u64>,
     pub restart: Restart,
 }
 
@@ -77,86 +83,77 @@ impl Settings {
             name: name_of(image),
             image: image.into(),
             digest: Digest::default(),
+            pod: None,
+            tenant: Tenant::KERNEL,
+            project: None,
+            beside: None,
+            inner_ports: Vec::new(),
+            exposed: Vec::new(),
+            destinations: Vec::new(),
             ports: Vec::new(),
+            is_handler: false,
             environment: Vec::new(),
             volumes: Vec::new(),
-            health: None,
+            secrets: Vec::new(),
+            probes: Vec::new(),
             arguments: Vec::new(),
             memory_bytes: 0,
             cpu_percent: 100,
+            disk_bytes: None,
+            network_bytes_per_s: None,
             restart: Restart::Never,
         };
-        settings.change(words, &OPTIONS)?;
-        match settings.health.is_some() && settings.ports.is_empty() {
-            true => Err(Failure::malformed(format_args!("--health needs a --port"))),
-            false => Ok(settings),
+        settings.change(words, OPTIONS)?;
+        if settings.is_handler && settings.listeners().next().is_none() {
+            return Err(Failure::malformed(format_args!("--handler needs a --port")));
         }
-    }
-
-    /// Follows the options that stand there, of those that are allowed.
-    pub fn change(&mut self, words: &[&str], allowed: &[&str]) -> Result<(), Failure> {
-        let mut words = words.iter().copied();
-        while let Some(option) = words.next() {
-            if !allowed.contains(&option) {
-                let known: Vec<&str> = allowed.iter().copied().filter(|it| *it != "--").collect();
-                let more = match known.len() == allowed.len() {
-                    true => "",
-                    false => ", and arguments of the program follow --",
-                };
+        for probe in &settings.probes {
+            if !matches!(probe.question, Question::Exec(_))
+                && probe.listener(settings.listeners()).is_none()
+            {
+                let option = probe.kind.option();
                 return Err(Failure::malformed(format_args!(
-                    "unexpected \"{}\"; options are {}{more}",
-                    shown(option),
-                    known.join(", ")
+                    "{option} needs a --port or --expose that it can connect to"
                 )));
             }
-            if option == "--" {
-                self.arguments = words.map(String::from).collect();
-                break;
-            }
-            let value = words.next();
-            let value =
-                value.ok_or_else(|| Failure::malformed(format_args!("{option} needs a value")))?;
-            self.set(option, value).ok_or_else(|| {
-                let expected = expected(option);
-                let value = shown(value);
-                Failure::malformed(format_args!(
-                    "invalid {option} \"{value}\"; expected {expected}"
-                ))
-            })?;
         }
-        Ok(())
+        Ok(settings)
     }
 
-    /// The words that `parse` makes these settings of.
-    pub fn words(&self) -> Vec<String> {
-        let mut words = Vec::from(["--name".into(), self.name.to_string()]);
-        let mut add = |option: &str, value: String| words.extend([option.into(), value]);
-        self.ports
-            .iter()
-            .for_each(|port| add("--port", port.to_string()));
-        self.environment
-            .iter()
-            .for_each(|variable| add("--env", variable.clone()));
-        self.volumes
-            .iter()
-            .for_each(|(volume, path)| add("--volume", format!("{volume}:{path}")));
-        if let Some(question) = &self.health {
-            add("--health", question.word().into());
+    /// The ports as the container knows them, in the order of their descriptors.
+    pub fn listeners(&self) -> impl Iterator<Item = u16> {
+        self.inner_ports.iter().chain(&self.exposed).copied()
+    }
+
+    /// The values of `--port`.
+    pub fn published(&self) -> impl Iterator<Item = String> {
+        let pairs = self.ports.iter().zip(&self.inner_ports);
+        pairs.map(|(port, inner)| match port == inner {
+            true => port.to_string(),
+            false => format!("{port}:{inner}"),
+        })
+    }
+
+    /// Its own name, or that of the container beside which it runs.
+    pub fn owner(&self) -> &Name {
+        self.beside.as_ref().unwrap_or(&self.name)
+    }
+
+    /// For running the program once more, without ports.
+    pub fn for_exec(&self, name: Name, arguments: Vec<String>) -> Self {
+        Self {
+            name,
+            arguments,
+            beside: Some(self.owner().clone()),
+            project: None,
+            ports: Vec::new(),
+            inner_ports: Vec::new(),
+            exposed: Vec::new(),
+            probes: Vec::new(),
+            restart: Restart::Never,
+            is_handler: false,
+            ..self.clone()
         }
-        if self.memory_bytes > 0 {
-            let value = match self.memory_bytes % 1024 {
-                0 => format!("{}K", self.memory_bytes / 1024),
-                _ => self.memory_bytes.to_string(),
-            };
-            add("--memory", value);
-        }
-        add("--cpu", format!("{}%", self.cpu_percent));
-        add("--restart", self.restart.name().into());
-        if !self.arguments.is_empty() {
-            words.push("--".into());
-            words.extend(self.arguments.iter().cloned());
-        }
-        words
     }
 
     /// What its memory may grow to, if it wants so much from the start.
@@ -181,58 +178,6 @@ impl Settings {
         }
         Ok(most)
     }
-
-    fn set(&mut self, option: &str, value: &str) -> Option<()> {
-        match option {
-            "--name" => self.name = name::parse(value)?,
-            // The port in the container, as other systems have it, says nothing here: the program finds the
-            // port open.
-            "--port" => {
-                let port = value.split(':').next()?.parse().ok();
-                self.ports.push(port.filter(|port| *port != 0)?);
-            }
-            "--env" => {
-                value.split_once('=').filter(|(name, _)| !name.is_empty())?;
-                self.environment.push(value.into());
-            }
-            "--volume" => {
-                let (name, path) = value.split_once(':')?;
-                let name = name::parse(name)?;
-                let is_known = self.volumes.iter().any(|it| it.0 == name || it.1 == path);
-                let is_valid = path.len() > 1 && path.starts_with('/') && !path.contains(':');
-                (is_valid && !is_known).then_some(())?;
-                self.volumes.push((name, path.into()));
-            }
-            "--health" => self.health = Some(Question::parse(value)?),
-            "--memory" => {
-                let bytes = Quantity::parse(value, Unit::Bytes)?.whole()?;
-                self.memory_bytes = usize::try_from(bytes).ok()?;
-                (self.memory_bytes > 0).then_some(())?;
-            }
-            "--cpu" => {
-                let percent = value.strip_suffix('%').unwrap_or(value).parse().ok();
-                self.cpu_percent = percent.filter(|percent| (1..=100).contains(percent))?;
-            }
-            _ => {
-                let restart = Restart::ALL.into_iter().find(|it| it.name() == value);
-                self.restart = restart?;
-            }
-        }
-        Some(())
-    }
-}
-
-fn expected(option: &str) -> &'static str {
-    match option {
-        "--name" => "at most 32 letters, digits, - or _",
-        "--port" => "a port of this node, such as 8081",
-        "--env" => "a variable, such as LANG=en",
-        "--volume" => "a folder and where the program finds it, such as data:/data",
-        "--health" => "a path that answers while the program is well, such as /health, or tcp",
-        "--memory" => "a size, such as 16M",
-        "--cpu" => "a share of one core, such as 50%",
-        _ => "never, on-failure or always",
-    }
 }
 
 /// That of the image, or of its file.
@@ -246,27 +191,10 @@ mod tests {
 
     #[test]
     fn options_are_those_that_people_know() {
-        let words = [
-            "--name",
-            "web",
-            "--port",
-            "8081:80",
-            "--env",
-            "A=1",
-            "--volume",
-            "data:/data",
-            "--health",
-            "/well",
-            "--memory",
-            "16M",
-            "--cpu",
-            "50%",
-            "--restart",
-            "always",
-            "--",
-            "--verbose",
-            "x",
-        ];
+        let line = "--name web -p 8081:80 -e A=1 -v data:/data --health /well --memory 16M --cpu 50% \
+            --pod shop --tenant 2 --expose 81 --connect db.example:5432 --connect [fd00::1]:80 --secret key \
+            --readiness tcp,port=81,period=1s --disk 1M --bandwidth 1000 --restart always -- --verbose x";
+        let words: Vec<&str> = line.split(' ').collect();
         let settings = Settings::parse("apps/hello.wasm", &words).expect("they are valid");
         assert_eq!(settings.name.as_str(), "web");
         assert_eq!((settings.ports[0], settings.memory_bytes), (8081, 16 << 20));
@@ -294,6 +222,11 @@ mod tests {
         for words in [
             &["--port", "0"][..],
             &["--port"],
+            &["--port", "8081:web"],
+            &["--port", "8081:80", "--expose", "80"],
+            &["--expose", "80", "--liveness", "tcp,port=81"],
+            &["--liveness", "exec:,period=0s"],
+            &["--connect", "db.example"],
             &["--env", "=1"],
             &["--memory", "0"],
             &["--volume", "data"],
