@@ -116,11 +116,12 @@ impl Reads {
         round.map_or_else(Vec::new, |round| round.clients)
     }
 
-    pub fn next_deadline(&self) -> Option<Instant> {
+    /// Without a leader there is nobody to ask again.
+    pub fn next_deadline(&self, has_leader: bool) -> Option<Instant> {
         let round = self.round.as_ref()?;
         let end = round.since + PATIENCE;
         Some(match round.way {
-            Way::Asked(_, at) => end.min(at + RESEND),
+            Way::Asked(_, at) if has_leader => end.min(at + RESEND),
             _ => end,
         })
     }

@@ -165,7 +165,7 @@ impl Running {
         self.replica.mind_log(facts.now, log, credential);
     }
 
-    fn is_leader(&self) -> bool {
+    pub fn is_leader(&self) -> bool {
         let raft = &self.replica.raft;
         raft.leader_node() == Some(raft.me().node)
     }
@@ -234,13 +234,14 @@ impl Running {
             let wait = Duration::from_millis(at.saturating_sub(facts.now_ms));
             self.expiring_until.max(facts.now + wait)
         });
+        let has_leader = self.replica.raft.leader_node().is_some();
         let deadlines = [
             expiry,
             self.replica.next_deadline(now),
             Some(self.founding.next_deadline()),
-            self.writes.next_deadline(),
+            self.writes.next_deadline(has_leader),
             self.orders.next_deadline(),
-            self.reads.next_deadline(),
+            self.reads.next_deadline(has_leader),
         ];
         deadlines.into_iter().flatten().min()
     }

@@ -169,9 +169,13 @@ impl Writes {
         Some((write.client, failure))
     }
 
-    pub fn next_deadline(&self) -> Option<Instant> {
+    /// Without a leader there is nobody to ask again.
+    pub fn next_deadline(&self, has_leader: bool) -> Option<Instant> {
         let (_, oldest) = self.waiting.first_key_value()?;
-        let again = oldest.sent.map(|(_, at)| at + RESEND);
+        let again = oldest
+            .sent
+            .filter(|_| has_leader)
+            .map(|(_, at)| at + RESEND);
         Some(again.map_or(oldest.since + PATIENCE, |again| {
             again.min(oldest.since + PATIENCE)
         }))
