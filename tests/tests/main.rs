@@ -28,6 +28,7 @@ mod power_cut;
 mod registry;
 mod replicas;
 mod scenarios;
+mod schedule;
 mod screen;
 mod secrets;
 mod selftest;

@@ -6,6 +6,7 @@ pub mod cluster;
 pub mod compile;
 pub mod deadline;
 pub mod delegate;
+pub mod demo;
 pub mod doctor;
 pub mod examples;
 pub mod exec;

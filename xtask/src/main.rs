@@ -4,8 +4,8 @@ use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 use xtask::{
-    attest, bench, cluster, compile, delegate, doctor, exec, flash, guest, image, kernel, outcome,
-    run, sim, suite,
+    attest, bench, cluster, compile, delegate, demo, doctor, exec, flash, guest, image, kernel,
+    outcome, run, sim, suite,
 };
 
 #[derive(Parser)]
@@ -24,6 +24,7 @@ enum Task {
     Run(run::Options),
     Exec(exec::Options),
     Cluster(cluster::Options),
+    Demo(demo::Options),
     Compile(compile::Options),
     Attest(attest::Options),
     Test(suite::Options),
@@ -50,6 +51,7 @@ fn main() -> ExitCode {
         Task::Doctor(options) => doctor::command(&options),
         Task::Run(options) => run::command(&options),
         Task::Cluster(options) => cluster::command(&options),
+        Task::Demo(options) => demo::command(&options),
         Task::Compile(options) => compile::command(&options),
         Task::Attest(options) => attest::command(&options),
         Task::Exec(options) => exec::command(&options),

@@ -26,6 +26,9 @@ enum World {
 
     /// Time what the kernel does for every packet, span and measurement on this host's processor
     Operations,
+
+    /// Compare how tightly and how fast the scheduler's strategies pack containers
+    Schedule,
 }
 
 pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
@@ -34,6 +37,7 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
             scheduler,
             workload,
         } => vec!["io", scheduler, workload],
+        World::Schedule => vec!["schedule"],
         World::Operations => vec!["operations"],
     };
     delegate::run("rayos-sim", words)

@@ -1,7 +1,7 @@
 //! The subsystems, in the order of their work; each may use those before it.
 
 use crate::subsystem::Entry;
-use crate::workloads::{compiler, containers, guests, load};
+use crate::workloads::{compiler, containers, guests, load, schedule};
 use crate::{
     api, certificates, cluster, mesh, net, observe, outbound, resilience, security, storage,
 };
@@ -19,6 +19,7 @@ pub static ROSTER: &[Entry] = &[
     cluster::database::ENTRY,
     cluster::notary::ENTRY,
     certificates::ENTRY,
+    schedule::ENTRY,
     mesh::balancer::ENTRY,
     mesh::gateway::ENTRY,
     resilience::chronicle::ENTRY,

@@ -12,6 +12,7 @@ pub mod life;
 mod machine;
 mod offload;
 pub mod operations;
+pub mod packing;
 pub mod peer;
 pub mod programs;
 pub mod scenario;

@@ -8,13 +8,15 @@ use rayos_sim::schedulers::{self, Workload};
 use std::io::{self, Write};
 use std::process::ExitCode;
 
-const USAGE: &str = "usage: rayos-sim io [SCHEDULER|all] [WORKLOAD], or rayos-sim operations";
+const USAGE: &str =
+    "usage: rayos-sim io [SCHEDULER|all] [WORKLOAD], rayos-sim operations, or rayos-sim schedule";
 
 fn main() -> ExitCode {
     let words: Vec<String> = std::env::args().skip(1).collect();
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
     let [policy, workload] = match words[..] {
         ["operations"] => return show(&operations::measure()),
+        ["schedule"] => return show(&rayos_sim::packing::compare()),
         ["io"] => ["all", "all"],
         ["io", policy] => [policy, "all"],
         ["io", policy, workload] => [policy, workload],

@@ -168,6 +168,7 @@ fn every_look_succeeds_for_who_holds_nothing() {
         "profile",
         "lb show",
         "mesh show",
+        "schedule why",
         "audit notary",
         "bft",
     ];

@@ -24,6 +24,7 @@ mod power_cut;
 mod raft;
 mod replicas;
 mod scenarios;
+mod schedule;
 mod schedulers;
 mod storage_waits;
 mod store;

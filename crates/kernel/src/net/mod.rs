@@ -29,6 +29,7 @@ pub mod datagram_sockets;
 mod datagrams;
 pub mod dhcp;
 mod dhcp_link;
+pub mod directory;
 mod discovery;
 pub mod dns;
 pub mod fairness;

@@ -7,6 +7,7 @@
 use super::address::Prefix;
 use super::conflict::Conflict;
 use super::dhcp;
+use super::directory::Directory;
 use super::inlet::Inlet;
 use super::interface::Medium;
 use super::outlet::Outlet;
@@ -46,6 +47,7 @@ pub struct Setup {
 }
 
 pub struct Network {
+    pub directory: Directory,
     pub(super) stack: Stack,
     pub(super) tcp: Box<Tcp>,
     pub tls: Box<Tls>,
@@ -70,6 +72,7 @@ impl Network {
             *place = byte;
         }
         Self {
+            directory: Directory::default(),
             stack: Stack::new(
                 u64::from_le_bytes([a, b, c, d, e, f, g, h]),
                 setup.memory_bytes,

@@ -5,4 +5,5 @@ pub mod containers;
 pub mod guests;
 pub mod load;
 pub mod name;
+pub mod schedule;
 pub mod wasi;

@@ -100,6 +100,14 @@ impl Database {
         Some(item.map_or((0, None), |item| (item.version, Hash::of(&item.value))))
     }
 
+    pub const fn has_data(&self) -> bool {
+        matches!(self.stage, Stage::Running(_))
+    }
+
+    pub fn is_leader(&self) -> bool {
+        self.running().is_ok_and(Running::is_leader)
+    }
+
     /// Has the leader do something, whoever that is.
     fn order(&mut self, now: Instant, order: Order, reply: Reply<Outcome>) -> Result<(), Failure> {
         Ok(self.running_mut()?.orders.add(now, order, reply)?)

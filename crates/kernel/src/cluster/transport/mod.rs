@@ -93,15 +93,17 @@ pub enum Channel {
     Store,
     Traces,
     Notary,
+    Images,
 }
 
 impl Channel {
-    pub const ALL: [Self; 5] = [
+    pub const ALL: [Self; 6] = [
         Self::Echo,
         Self::Raft,
         Self::Store,
         Self::Traces,
         Self::Notary,
+        Self::Images,
     ];
 
     fn of(number: u8) -> Option<Self> {

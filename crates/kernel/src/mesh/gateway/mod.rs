@@ -74,8 +74,8 @@ pub struct Gateway {
     http2: Http2,
     ports: ServicePorts,
     is_open: bool,
-    /// The store's last change that it knows of.
-    version: u64,
+    /// The last changes of the store and of the directory that it knows of.
+    version: (u64, u64),
 }
 
 impl Gateway {
@@ -90,7 +90,7 @@ impl Gateway {
             http2: Http2::new(heap_bytes),
             ports: ServicePorts::heard_by(AUDIENCE),
             is_open: false,
-            version: 0,
+            version: (0, 0),
         }
     }
 

@@ -10,10 +10,13 @@ use crate::cluster::database::Database;
 use crate::cluster::store::state::SERVICES;
 use crate::mesh::group::Group;
 use crate::mesh::overview::Groups;
+use crate::net::directory::Listings;
 use crate::net::network::Network;
 use crate::net::tls::{Alpn, TlsPort};
 use crate::subsystem::{Around, Entry, Subsystem};
 use alloc::boxed::Box;
+use alloc::format;
+use alloc::string::String;
 use alloc::vec::Vec;
 
 pub const ENTRY: Entry = Entry {
@@ -31,6 +34,8 @@ impl Gateway {
         let Some((version, hash)) = around.get::<Database>().hash(SERVICES) else {
             return;
         };
+        let directory = &around.get::<Network>().directory;
+        let version = (version, directory.version());
         if version == self.version {
             return;
         }
@@ -41,7 +46,11 @@ impl Gateway {
             Some((name, core::str::from_utf8(value).ok()?))
         });
         self.registry.region = around.boot().config.cluster.region.clone();
-        self.registry.learn(texts);
+        let listed = fields_of(directory.listings());
+        let listed = listed
+            .iter()
+            .map(|(name, value)| (name.as_str(), value.as_str()));
+        self.registry.learn(texts.chain(listed));
     }
 
     /// Takes requests as soon as there is a service for them.
@@ -84,6 +93,22 @@ impl Gateway {
             self.sessions.wake_all();
         }
     }
+}
+
+/// Servers that have registered themselves, as the store would have them.
+fn fields_of(listings: &Listings) -> Vec<(String, String)> {
+    let mut fields = Vec::new();
+    for (name, servers) in listings {
+        fields.push((format!("service {name}"), String::new()));
+        for (address, region) in servers {
+            let options = region.as_ref().map(|region| format!("--region {region}"));
+            fields.push((
+                format!("instance {name} {address}"),
+                options.unwrap_or_default(),
+            ));
+        }
+    }
+    fields
 }
 
 impl Groups for Gateway {

@@ -9,6 +9,12 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
+/// More services than a node runs fit into it.
+pub const FILE_BYTES_MAX: usize = 64 << 10;
+
+/// The keys below `deploy` as options of `schedule run`, with their values.
+pub type Deploy = Vec<(String, String)>;
+
 const KNOWN: &str = "image, command, ports, expose, connect, environment, volumes, secrets, pod, tenant, restart, \
     mem_limit, cpus, disk_limit, bandwidth, healthcheck, startupProbe, livenessProbe and readinessProbe";
 
@@ -18,6 +24,7 @@ struct Service {
     image: String,
     options: Vec<String>,
     arguments: Vec<String>,
+    deploy: Deploy,
     /// By their options.
     probes: BTreeMap<&'static str, ProbeKeys>,
 }
@@ -105,6 +112,18 @@ impl<'a> Line<'a> {
 
 /// The settings of all services, in their order. Errors name the line or the service.
 pub fn parse(text: &str) -> Result<Vec<Settings>, String> {
+    let local = |(settings, deploy): (Settings, Deploy)| match deploy.is_empty() {
+        true => Ok(settings),
+        false => Err(format!(
+            "service {}: deploy needs the cluster; use schedule apply",
+            settings.name
+        )),
+    };
+    parse_deployed(text)?.into_iter().map(local).collect()
+}
+
+/// The same for a cluster.
+pub fn parse_deployed(text: &str) -> Result<Vec<(Settings, Deploy)>, String> {
     let mut services: Vec<Service> = Vec::new();
     // Keys that the next lines may belong to, with their indents.
     let mut open: Vec<(usize, &str)> = Vec::new();
@@ -182,6 +201,11 @@ impl Service {
                 self.image = value.into();
                 return Ok(());
             }
+            ("deploy", [_, ..]) => {
+                self.deploy
+                    .push((format!("--{}", more.join(".")), value.into()));
+                return Ok(());
+            }
             ("command", []) => {
                 self.arguments.extend(value.split(' ').map(String::from));
                 return Ok(());
@@ -233,7 +257,7 @@ impl Service {
         Ok(())
     }
 
-    fn settings(mut self) -> Result<Settings, String> {
+    fn settings(mut self) -> Result<(Settings, Deploy), String> {
         for (option, keys) in self.probes {
             self.options
                 .extend([option.into(), keys.question + &keys.settings]);
@@ -249,7 +273,7 @@ impl Service {
             words.push("--");
             words.extend(self.arguments.iter().map(String::as_str));
         }
-        let settings = Settings::parse(&self.image, &words);
+        let settings = Settings::parse(&self.image, &words).map(|it| (it, self.deploy));
         settings.map_err(|failure| format!("service {name}: {}", failure.text))
     }
 }

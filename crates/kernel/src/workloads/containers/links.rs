@@ -51,6 +51,11 @@ impl Links {
         Some(near)
     }
 
+    /// Has it no connection over the network?
+    pub const fn is_idle(&self) -> bool {
+        self.streams.is_empty()
+    }
+
     pub fn add_stream(&mut self, link: Link) {
         self.streams.push(link);
     }

@@ -130,7 +130,11 @@ impl Containers {
         for (name, value) in &self.secrets.0 {
             text += &format!("secret\n{name}\n{}{ENTRY_END}", Hex(value));
         }
-        for container in self.all.iter().filter(|it| it.settings.beside.is_none()) {
+        for container in self
+            .all
+            .iter()
+            .filter(|it| it.settings.beside.is_none() && !it.settings.is_scheduled)
+        {
             let (settings, state) = (&container.settings, container.state.name());
             let ending = container.ending.replace([WORD_END, ENTRY_END], " ");
             let digest = Hex(&settings.digest);

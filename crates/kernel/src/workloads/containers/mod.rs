@@ -8,7 +8,7 @@
 mod commands;
 #[cfg(target_os = "none")]
 mod compiler;
-mod compose;
+pub mod compose;
 mod container;
 mod handler;
 mod image_commands;
@@ -33,6 +33,7 @@ pub mod program;
 mod pull;
 mod registry;
 mod rights;
+mod scheduled;
 mod secrets;
 mod sections;
 mod service_commands;
@@ -43,16 +44,20 @@ mod turn;
 mod volume;
 mod volumes;
 
+pub(super) use self::commands::resolve;
+pub(super) use self::container::{Container, State as ContainerState};
+pub(super) use self::images::{FOLDER as IMAGE_FOLDER, path_of as image_path};
+pub(super) use self::options::OPTIONS;
 pub use self::registry::MANIFEST;
 pub use self::secrets::SECRET_BYTES_MAX;
+pub(super) use self::settings::{Restart, Settings};
 
-use self::container::{Container, Starter, State};
+use self::container::{Starter, State};
 use self::images::Images;
 use self::loader::{Loader, PROGRAM_BYTES_MAX};
 use self::memory::{KEPT_BYTES_MAX, LOG, Memory};
 use self::program::Program;
 use self::secrets::Secrets;
-use self::settings::Settings;
 use self::volumes::Volumes;
 use crate::base::digest::Digest;
 use crate::base::time::Instant;

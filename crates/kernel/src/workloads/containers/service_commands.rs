@@ -15,9 +15,6 @@ use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-/// More services than a node runs fit into it.
-const FILE_BYTES_MAX: usize = 64 << 10;
-
 pub const ROWS: Rows = &[more(
     "containers",
     actions! {
@@ -33,7 +30,7 @@ fn apply(call: &Call<'_>, _: &mut Around, _: &mut Report) -> Result<Then, Failur
     let path: Box<str> = call.text(0).unwrap_or_default().into();
     let subject = call.subject;
     Ok(Then::wait(LIMIT, async move |mut cx| {
-        let bytes = files::read_whole(&mut cx, &path, FILE_BYTES_MAX).await?;
+        let bytes = files::read_whole(&mut cx, &path, compose::FILE_BYTES_MAX).await?;
         let about = |why: &str| Failure::new(format_args!("{path}: {why}"));
         let text = String::from_utf8(bytes).map_err(|_| about("not a text file"))?;
         let mut services = compose::parse(&text).map_err(|why| about(&why))?;

@@ -49,6 +49,8 @@ pub struct Settings {
     pub project: Option<String>,
     /// The container for which it runs as `exec` or as a probe. Such a one is not kept on the disk.
     pub beside: Option<Name>,
+    /// The cluster has placed it here. Such a one is not kept on the disk either.
+    pub is_scheduled: bool,
     /// The number that each of `ports` has in the container.
     pub inner_ports: Vec<u16>,
     /// Ports that only its pod reaches.
@@ -87,6 +89,7 @@ impl Settings {
             tenant: Tenant::KERNEL,
             project: None,
             beside: None,
+            is_scheduled: false,
             inner_ports: Vec::new(),
             exposed: Vec::new(),
             destinations: Vec::new(),
@@ -152,6 +155,7 @@ impl Settings {
             probes: Vec::new(),
             restart: Restart::Never,
             is_handler: false,
+            is_scheduled: false,
             ..self.clone()
         }
     }

@@ -5,6 +5,7 @@ use crate::cluster::store::STORE_COMMAND_BYTES_MAX;
 use crate::cluster::store::arguments::Arguments;
 use crate::cluster::store::commands::{self, Command};
 use crate::cluster::store::resp::{Protocol, Request};
+use crate::cluster::store::state::SCHEDULE;
 use alloc::string::String;
 
 impl Session {
@@ -24,6 +25,10 @@ impl Session {
         let command = commands::find(words.at(0)).ok_or_else(|| unknown(words))?;
         if node.password.is_some() && !self.is_authenticated && !connection::is_open(command) {
             return Err("NOAUTH Authentication required.".into());
+        }
+        // Whoever may store data may not therefore run programs.
+        if self.peer.is_some() && words.into_iter().any(|word| SCHEDULE.contains(&word)) {
+            return Err("NOPERM No permissions to access a key".into());
         }
         command
             .check(words.len())

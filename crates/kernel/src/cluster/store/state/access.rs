@@ -5,9 +5,16 @@ use super::keyspace::Keyspace;
 use super::value::{Item, Stored, Value};
 use crate::cluster::store::clients::Clients;
 use crate::cluster::store::refusal::Refusal;
+use alloc::vec::Vec;
 
 /// The services of the mesh, which outlive `FLUSHALL`.
 pub const SERVICES: &[u8] = b"rayos:mesh";
+/// The scheduler's wishes, plans and reports. They outlive `FLUSHALL`, too, and clients may not name them.
+pub const SCHEDULE: [&[u8]; 3] = [
+    b"rayos:schedule:wishes",
+    b"rayos:schedule:plans",
+    b"rayos:schedule:reports",
+];
 
 /// The database of the client, at the time of the command.
 pub struct Reading<'a> {
@@ -117,9 +124,12 @@ impl Writing<'_> {
 
 /// Deletes what clients have stored.
 fn clear(keys: &mut Keyspace) {
-    let services = keys.remove(SERVICES);
+    let own = SCHEDULE.into_iter().chain([SERVICES]);
+    let kept: Vec<_> = own
+        .filter_map(|key| Some((key, keys.remove(key)?)))
+        .collect();
     keys.clear();
-    if let Some(item) = services {
-        keys.put(SERVICES, item.value, item.expires);
+    for (key, item) in kept {
+        keys.put(key, item.value, item.expires);
     }
 }

@@ -1,0 +1,90 @@
+//! What the cluster's scheduler may do with this node's containers and images.
+//!
+//! Invariant: a scheduled container is not kept on the disk. After a reboot it may already run elsewhere.
+
+use super::container::{Container, State};
+use super::images::{Image, ImageName};
+use super::settings::Settings;
+use super::{CONTAINERS_MAX, Containers};
+use crate::base::digest::{Digest, Hex};
+use crate::base::time::Instant;
+use crate::subsystem::Failure;
+use alloc::collections::BTreeSet;
+
+/// Images with such a name keep a program for the scheduler, whatever happens to its tags.
+const PIN: &str = "scheduled:";
+
+impl Containers {
+    pub fn schedule(&mut self, now: Instant, mut settings: Settings) -> Result<(), Failure> {
+        settings.is_scheduled = true;
+        let name = settings.name.clone();
+        self.add(now, settings, None)?;
+        self.find(&name)?.state = State::Starting;
+        Ok(())
+    }
+
+    pub fn scheduled(&self, name: &str) -> Option<&Container> {
+        self.listed()
+            .find(|it| it.settings.is_scheduled && it.settings.name == *name)
+    }
+
+    /// Stops it, and removes it once its program has ended; says whether it did.
+    pub fn maybe_unschedule(&mut self, now: Instant, name: &str) -> bool {
+        // It may be stopping already.
+        let _ = self.find(name).and_then(|it| it.stop(now));
+        self.has_ended(name) && self.remove(name).is_ok()
+    }
+
+    /// Containers and bytes of memory that those which were started by hand leave over.
+    pub fn room_to_schedule(&self, is_compiled: bool) -> (usize, usize) {
+        let by_hand = self.listed().filter(|it| !it.settings.is_scheduled).count();
+        let alike = self.all.iter().filter(|it| {
+            it.program
+                .as_ref()
+                .is_some_and(|it| it.is_compiled() == is_compiled)
+        });
+        let scheduled = alike
+            .filter(|it| it.settings.is_scheduled)
+            .map(|it| it.reserved_bytes);
+        (
+            CONTAINERS_MAX.saturating_sub(by_hand),
+            self.free_bytes(is_compiled) + scheduled.sum::<usize>(),
+        )
+    }
+
+    pub fn has_image(&self, digest: &Digest) -> bool {
+        self.images.contains(digest)
+    }
+
+    /// Pins a program if it is here; says whether it is.
+    pub fn maybe_pin(&mut self, digest: &Digest) -> bool {
+        let named = self.images.iter().filter(|it| it.digest == *digest);
+        let known = named.map(|it| (it.name.starts_with(PIN), it.size)).max();
+        if let Some((false, size)) = known {
+            // In a full table, its other name still keeps it.
+            let _ = self.pin(*digest, size);
+        }
+        known.is_some()
+    }
+
+    /// The program's file must be on the disk.
+    pub fn pin(&mut self, digest: Digest, size: u64) -> Result<(), &'static str> {
+        let name = ImageName::format(format_args!("{PIN}{}", Hex(&digest[..8])));
+        self.images.set(Image { name, digest, size })?;
+        self.memory.is_changed = true;
+        Ok(())
+    }
+
+    /// Unpins one program that is neither needed nor used; gives its digest if its file can go.
+    pub fn unpin_other(&mut self, needed: &BTreeSet<Digest>) -> Option<Digest> {
+        let is_unused = |it: &&Image| {
+            it.name.starts_with(PIN)
+                && !needed.contains(&it.digest)
+                && self.users(it.digest).next().is_none()
+        };
+        let Image { name, digest, .. } = self.images.iter().find(is_unused)?.clone();
+        self.images.remove(&name);
+        self.memory.is_changed = true;
+        (!self.has_image(&digest)).then_some(digest)
+    }
+}

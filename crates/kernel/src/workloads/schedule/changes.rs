@@ -1,0 +1,286 @@
+//! `schedule run`, `scale`, `drain` and the others that store a wish.
+
+use super::commands::{SERVICE, service};
+use super::options::{Description, OPTIONS};
+use super::placement::Request;
+use super::records::Wish;
+use super::state::{NodeNumber, Policy, Service, State, Strategy};
+use super::{REPLICAS_MAX, SCHEDULED_SERVICES_MAX, SERVED_REPLICAS_MAX, Scheduler};
+use crate::base::report::Report;
+use crate::base::subject::Subject;
+use crate::base::time::Duration;
+use crate::cluster::database;
+use crate::storage::commands::files;
+use crate::subsystem::*;
+use crate::workloads::containers::{self, compose};
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+
+/// Images may have to be read first.
+const LIMIT: Duration = Duration::from_secs(60);
+const NODE: Argument = required(
+    "NODE",
+    Word::Number {
+        least: 1,
+        most: 254,
+    },
+);
+
+pub const ROWS: Rows = &[more(
+    "schedule",
+    actions! {
+        "run" [required("IMAGE", Word::File), any_number_of("OPTION", Word::Phrase(offer))]
+            "create a service, or update it one replica at a time", ADMINISTER_FROM_FILE, change(run);
+        "apply" [required("FILE", Word::File)]
+            "create or update the services of a Compose file", ADMINISTER_FROM_FILE, change(apply);
+        "scale" [SERVICE, required("REPLICAS", Word::Number { least: 0, most: REPLICAS_MAX as u64 })]
+            "change the number of replicas", ADMINISTER, change(scale);
+        "remove" [SERVICE] "remove a service and stop its replicas", ADMINISTER, change(remove);
+        "move" [required("CONTAINER", Word::Text), NODE]
+            "replace a container by a new one on another node", ADMINISTER, change(move_replica);
+        "drain" [NODE] "move all scheduled containers off a node", ADMINISTER, change(drain);
+        "enable" [NODE] "place containers on a drained node again", ADMINISTER, change(enable);
+        "policy" [required("STRATEGY", Word::Keyword(&Strategy::NAMES)), optional("PERCENT", Word::Number { least: 100, most: 1000 })]
+            "set how nodes are filled, and how much of their CPU may be reserved", ADMINISTER, change(policy);
+    },
+)];
+
+fn offer(words: &[&str], offer: &mut dyn FnMut(&'static str)) {
+    if words.last().is_none_or(|last| !last.starts_with('-')) {
+        OPTIONS
+            .iter()
+            .chain(containers::OPTIONS)
+            .copied()
+            .for_each(offer);
+    }
+}
+
+/// The state as this node knows it now.
+fn state(around: &mut Around) -> &State {
+    around.with(Scheduler::round);
+    &around.get::<Scheduler>().state
+}
+
+async fn store(cx: &mut Cx, request: Vec<u8>) -> Result<(), Failure> {
+    let reply = database::ask(cx, request).await?;
+    cx.with(|around, _| around.with(Scheduler::round));
+    match reply.strip_prefix(b"-") {
+        Some(error) => Err(String::from_utf8_lossy(error.trim_ascii()).into()),
+        None => Ok(()),
+    }
+}
+
+fn storing(request: Vec<u8>, done: String) -> Result<Then, Failure> {
+    Ok(Then::wait(LIMIT, async move |mut cx| {
+        store(&mut cx, request).await?;
+        cx.say(format_args!("{done}"));
+        Ok(())
+    }))
+}
+
+fn run(call: &Call<'_>, _: &mut Around, _: &mut Report) -> Result<Then, Failure> {
+    let options = call.arguments.get(1..).unwrap_or_default();
+    let services = Vec::from([Description::parse(
+        call.text(0).unwrap_or_default(),
+        options,
+    )?]);
+    let subject = call.subject;
+    Ok(Then::wait(LIMIT, async move |mut cx| {
+        deploy(&mut cx, subject, services).await
+    }))
+}
+
+fn apply(call: &Call<'_>, _: &mut Around, _: &mut Report) -> Result<Then, Failure> {
+    let (subject, path) = (call.subject, String::from(call.text(0).unwrap_or_default()));
+    Ok(Then::wait(LIMIT, async move |mut cx| {
+        let bytes = files::read_whole(&mut cx, &path, compose::FILE_BYTES_MAX).await?;
+        let services = compose::parse_deployed(&String::from_utf8_lossy(&bytes));
+        let services = services
+            .map_err(|why| format!("{path}: {why}"))?
+            .into_iter();
+        let services = services.map(|(settings, deploy)| {
+            let name = settings.name.clone();
+            Description::new(settings, &deploy)
+                .map_err(|why| format!("{path}: service {name}: {}", why.text))
+        });
+        deploy(&mut cx, subject, services.collect::<Result<_, _>>()?).await
+    }))
+}
+
+async fn deploy(
+    cx: &mut Cx,
+    subject: Subject,
+    mut services: Vec<Description>,
+) -> Result<(), Failure> {
+    cx.until(files::is_ready).await;
+    // Nothing changes unless all images are there.
+    for Description { settings, .. } in &mut services {
+        if let Err(failure) = containers::resolve(cx, subject, settings).await {
+            // Only the node that got an image has its tag; the others know it from the services that use it.
+            let known = cx.with(|around, _| {
+                let rollouts = state(around).plan.rollouts.values();
+                let names = [settings.image.clone(), format!("{}:latest", settings.image)];
+                rollouts
+                    .flat_map(|it| it.templates())
+                    .find(|it| names.contains(&it.image))
+                    .cloned()
+            });
+            let known = known.ok_or(failure)?;
+            (settings.image, settings.digest) = (known.image, known.digest);
+        }
+    }
+    for description in services {
+        let name = description.settings.name.as_str();
+        let (request, verb) = cx.with(|around, _| {
+            let revision = u32::from_le_bytes(around.seed());
+            let state = state(around);
+            let (service, verb) = revise(state, &description, revision);
+            set_service(state, name, service).map(|request| (request, verb))
+        })?;
+        store(cx, request).await?;
+        cx.say(format_args!("{verb} {name}"));
+    }
+    Ok(())
+}
+
+/// The service keeps its revision, and so its containers, unless it has changed or was rolled back.
+fn revise(state: &State, description: &Description, revision: u32) -> (Service, &'static str) {
+    let name = description.settings.name.as_str();
+    let known = state.wishes.services.get(name);
+    let replicas = description
+        .replicas
+        .or(known.map(|it| it.replicas))
+        .unwrap_or(1);
+    let rollout = state.plan.rollouts.get(name);
+    let running = match rollout.filter(|it| it.rejected.is_some()) {
+        Some(rollout) => Some(&rollout.target),
+        None => known.map(|it| &it.template),
+    };
+    let same = running.filter(|it| **it == description.template(it.revision));
+    let verb = match (known, same) {
+        (None, _) => "created",
+        (Some(_), None) => "updating",
+        (Some(known), Some(_)) if known.replicas != replicas => "scaling",
+        (Some(_), Some(_)) => "unchanged",
+    };
+    let template = description.template(same.map_or(revision, |it| it.revision));
+    (Service { replicas, template }, verb)
+}
+
+fn set_service(state: &State, name: &str, service: Service) -> Result<Vec<u8>, Failure> {
+    let others = state
+        .wishes
+        .services
+        .iter()
+        .filter(|(other, _)| *other != name);
+    if others.clone().count() >= SCHEDULED_SERVICES_MAX {
+        return Err(format!("too many services: {SCHEDULED_SERVICES_MAX} are possible").into());
+    }
+    if others.map(|(_, it)| it.replicas).sum::<usize>() + service.replicas > REPLICAS_MAX {
+        return Err(
+            format!("too many replicas: all services together can have {REPLICAS_MAX}").into(),
+        );
+    }
+    if service.template.is_served && service.replicas > SERVED_REPLICAS_MAX {
+        return Err(format!(
+            "too many replicas: a service with --expose can have {SERVED_REPLICAS_MAX}"
+        )
+        .into());
+    }
+    Ok(Wish::Service(name.into(), service).set())
+}
+
+fn scale(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
+    let (state, replicas) = (state(around), call.number(1).unwrap_or_default() as usize);
+    let (name, service) = service(call, state)?;
+    let request = set_service(
+        state,
+        name,
+        Service {
+            replicas,
+            ..service.clone()
+        },
+    )?;
+    storing(request, format!("scaling {name} to {replicas}"))
+}
+
+fn remove(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
+    let (name, service) = service(call, state(around))?;
+    storing(
+        Wish::Service(name.clone(), service.clone()).delete(),
+        format!("removed {name}"),
+    )
+}
+
+fn node(call: &Call<'_>, index: usize, state: &State) -> Result<NodeNumber, Failure> {
+    let node = call.number(index).unwrap_or_default() as NodeNumber;
+    match state.reports.contains_key(&node) {
+        true => Ok(node),
+        false => Err(format!("node {node} has never reported; see schedule nodes").into()),
+    }
+}
+
+fn move_replica(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
+    let (state, name) = (state(around), call.text(0).unwrap_or_default());
+    let replica = state
+        .plan
+        .replicas
+        .iter()
+        .find(|it| it.name() == name && !it.is_leaving());
+    let replica = replica.ok_or("no such container; see schedule containers")?;
+    let node = node(call, 1, state)?;
+    let request = Request {
+        service: &replica.service,
+        needs: &replica.needs,
+    };
+    let target = request
+        .candidates(state, &|_| false)
+        .into_iter()
+        .find(|it| it.node == node);
+    let why = match target.and_then(|it| it.misfit) {
+        _ if replica.node == node => "it is already there".into(),
+        _ if replica.needs.is_exclusive => "it is exclusive; update its service with --node".into(),
+        Some(misfit) => misfit.to_string(),
+        None => {
+            return storing(
+                Wish::Move(replica.id, node).set(),
+                format!("moving {name} to node {node}"),
+            );
+        }
+    };
+    Err(format!("cannot move {name} to node {node}: {why}").into())
+}
+
+fn drain(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
+    let node = node(call, 0, state(around))?;
+    storing(
+        Wish::Drain(node).set(),
+        format!("draining node {node}; schedule nodes shows when it is empty"),
+    )
+}
+
+fn enable(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
+    let node = node(call, 0, state(around))?;
+    storing(
+        Wish::Drain(node).delete(),
+        format!("node {node} takes containers"),
+    )
+}
+
+fn policy(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
+    let before = state(around).wishes.policy;
+    let strategy = Strategy::ALL
+        .into_iter()
+        .find(|it| Some(it.name()) == call.text(0));
+    let policy = Policy {
+        strategy: strategy.unwrap_or(before.strategy),
+        cpu_percent: call.number(1).unwrap_or(before.cpu_percent),
+    };
+    let done = format!(
+        "placing by {}, up to {} % of each node's CPU",
+        policy.strategy.name(),
+        policy.cpu_percent
+    );
+    storing(Wish::Policy(policy).set(), done)
+}

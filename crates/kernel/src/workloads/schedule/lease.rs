@@ -1,0 +1,86 @@
+//! Who is alive: every report carries a random beat through the replicated log.
+//!
+//! A node that finds its own beat in the log knows all plans before it, and has a lease that counts from when it *sent*
+//! the beat. Others count from when they *saw* it, and wait longer. So clocks need not agree; they only must not differ
+//! in speed by more than a fifth.
+
+use super::state::{NodeNumber, Replica};
+use crate::base::time::{Duration, Instant};
+use alloc::collections::{BTreeMap, BTreeSet};
+
+pub const BEAT_EVERY: Duration = Duration::from_millis(500);
+const LEASE: Duration = Duration::from_secs(2);
+const GONE_AFTER: Duration = Duration::from_millis(2500);
+/// After a time without a majority, all nodes look gone until they have had this long to report.
+const SETTLE: Duration = Duration::from_secs(1);
+
+#[derive(Default)]
+pub struct Leases {
+    /// The last beat of each node, and when it was first seen.
+    seen: BTreeMap<NodeNumber, (u64, Instant)>,
+    sent: Option<(u64, Instant)>,
+    /// When the last beat that came back was sent.
+    renewed: Option<Instant>,
+    /// Since when this node has had a lease without a gap.
+    since: Option<Instant>,
+}
+
+/// What a node does about one of its replicas.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Duty {
+    Run,
+    /// The plan may be outdated: what runs goes on, and nothing starts.
+    Keep,
+    /// It may finish its requests.
+    Drain,
+    Stop,
+}
+
+impl Leases {
+    pub const fn on_sent(&mut self, now: Instant, beat: u64) {
+        self.sent = Some((beat, now));
+    }
+
+    /// The log has this beat of a node. The caller has read the plan at the same point of the log.
+    pub fn on_seen(&mut self, now: Instant, node: NodeNumber, beat: u64) {
+        if self.seen.get(&node).is_none_or(|(known, _)| *known != beat) {
+            self.seen.insert(node, (beat, now));
+        }
+        if let Some((_, at)) = self.sent.take_if(|(own, _)| *own == beat) {
+            if !self.is_held(now) {
+                self.since = Some(now);
+            }
+            self.renewed = Some(at);
+        }
+    }
+
+    pub fn expiry(&self) -> Option<Instant> {
+        self.renewed.map(|at| at + LEASE)
+    }
+
+    pub fn is_held(&self, now: Instant) -> bool {
+        self.expiry().is_some_and(|end| now < end)
+    }
+
+    pub fn may_plan(&self, now: Instant) -> bool {
+        self.is_held(now) && self.since.is_some_and(|since| now >= since + SETTLE)
+    }
+
+    /// Silence counts only up to this node's own last beat, so a node that lags behind the log accuses nobody.
+    pub fn gone(&self) -> BTreeSet<NodeNumber> {
+        let silent = self
+            .seen
+            .iter()
+            .filter(|(_, (_, seen))| self.renewed >= Some(*seen + GONE_AFTER));
+        silent.map(|(node, _)| *node).collect()
+    }
+
+    pub fn duty(&self, now: Instant, replica: &Replica) -> Duty {
+        match (replica.is_leaving(), self.is_held(now)) {
+            (false, true) => Duty::Run,
+            _ if replica.needs.is_exclusive => Duty::Stop,
+            (false, false) => Duty::Keep,
+            (true, _) => Duty::Drain,
+        }
+    }
+}

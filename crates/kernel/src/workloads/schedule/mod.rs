@@ -1,0 +1,29 @@
+//! The cluster's scheduler: keeps replicas of services running on some node.
+//!
+//! Commands store wishes; the leader's `planner` turns them into a plan; each node's `agent` follows it and reports.
+//! All of that is in the replicated store (`records`). Without services, nothing is written.
+
+mod agent;
+mod changes;
+mod commands;
+mod images;
+pub mod lease;
+mod options;
+pub mod placement;
+pub mod planner;
+mod records;
+pub mod state;
+mod turn;
+
+pub use turn::{ENTRY, Scheduler};
+
+limits! {
+    /// Services of the scheduler; each can have a group of its own.
+    SCHEDULED_SERVICES_MAX = 128;
+    /// Scheduled containers of the whole cluster, those that are being replaced included.
+    REPLICAS_MAX = 512;
+    /// Replicas of a service in the mesh, which has 32 instances for it; an update needs the other two.
+    SERVED_REPLICAS_MAX = 30;
+    /// Bytes of the options of a service; every plan contains them.
+    SERVICE_OPTIONS_BYTES_MAX = 2048;
+}

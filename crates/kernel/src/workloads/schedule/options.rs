@@ -1,0 +1,155 @@
+//! The options of `schedule run`: the scheduler's own, and those of containers.
+
+use super::SERVICE_OPTIONS_BYTES_MAX;
+use super::state::{Needs, Placement, Resources, Template};
+use crate::subsystem::{Failure, shown};
+use crate::workloads::containers::{Restart, Settings};
+use crate::workloads::name;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+
+pub const OPTIONS: [&str; 6] = [
+    "--replicas",
+    "--group",
+    "--placement",
+    "--node",
+    "--priority",
+    "--exclusive",
+];
+/// Leaves room for the number of a replica in a container's name.
+const NAME_BYTES_MAX: usize = name::NAME_BYTES_MAX - 11;
+/// Enough for a small program with the 1 MiB stack that Rust gives it.
+const MEMORY_BYTES_USUAL: usize = 2 << 20;
+
+/// A service as somebody has described it.
+pub struct Description {
+    pub settings: Settings,
+    /// `None` keeps the number that the service has.
+    pub replicas: Option<usize>,
+    needs: Needs,
+}
+
+impl Description {
+    pub fn parse(image: &str, words: &[&str]) -> Result<Self, Failure> {
+        let (mut own, mut others) = (Vec::new(), Vec::from(["--restart", "always"]));
+        let mut words = words.iter().copied();
+        while let Some(word) = words.next() {
+            match word {
+                "--" => others.extend([word].into_iter().chain(&mut words)),
+                "--exclusive" => own.push((word.into(), "true".into())),
+                _ if OPTIONS.contains(&word) => {
+                    own.push((word.into(), words.next().unwrap_or_default().into()))
+                }
+                _ => others.extend([word].into_iter().chain(words.next())),
+            }
+        }
+        Self::new(Settings::parse(image, &others)?, &own)
+    }
+
+    pub fn new(mut settings: Settings, options: &[(String, String)]) -> Result<Self, Failure> {
+        if settings.memory_bytes == 0 {
+            settings.memory_bytes = MEMORY_BYTES_USUAL;
+        }
+        let resources = Resources {
+            // A whole core is the default and means no limit; it reserves nothing.
+            cpu_percent: settings.cpu_percent % 100,
+            memory_bytes: settings.memory_bytes as u64,
+            containers: 1,
+        };
+        let needs = Needs {
+            resources,
+            group: settings.name.to_string(),
+            ..Needs::default()
+        };
+        let mut description = Self {
+            settings,
+            replicas: None,
+            needs,
+        };
+        for (option, value) in options {
+            description.set(option, value).map_err(|expected| {
+                Failure::malformed(format_args!(
+                    "invalid {} \"{}\"; expected {expected}",
+                    shown(option),
+                    shown(value)
+                ))
+            })?;
+        }
+        match description.objection() {
+            Some(why) => Err(Failure::malformed(format_args!("{why}"))),
+            None => Ok(description),
+        }
+    }
+
+    fn set(&mut self, option: &str, value: &str) -> Result<(), &'static str> {
+        let needs = &mut self.needs;
+        match option {
+            "--replicas" => {
+                self.replicas = Some(value.parse::<u16>().map_err(|_| "a number")?.into())
+            }
+            "--group" => {
+                needs.group = name::parse(value)
+                    .ok_or("at most 32 letters, digits, - or _")?
+                    .to_string()
+            }
+            "--placement" => {
+                let placement = Placement::ALL.into_iter().find(|it| it.name() == value);
+                needs.placement = placement.ok_or("spread, cluster, partition or anti-affinity")?;
+            }
+            "--node" => needs.node = Some(value.parse().map_err(|_| "the number of a node")?),
+            "--priority" => needs.priority = value.parse().map_err(|_| "a number from 0 to 255")?,
+            "--exclusive" => needs.is_exclusive = value.parse().map_err(|_| "true or false")?,
+            _ => {
+                return Err(
+                    "replicas, group, placement, node, priority or exclusive as a key of deploy",
+                );
+            }
+        }
+        Ok(())
+    }
+
+    fn objection(&self) -> Option<&'static str> {
+        let settings = &self.settings;
+        let bytes: usize = settings.words().iter().map(String::len).sum();
+        let tests = [
+            (
+                settings.name.len() > NAME_BYTES_MAX || settings.name.contains('_'),
+                "invalid name of a service; use at most 21 letters, digits and -",
+            ),
+            (
+                !settings.ports.is_empty(),
+                "replicas cannot share a port of the node; use --expose PORT, which the mesh reaches",
+            ),
+            (
+                settings.pod.is_some(),
+                "pods cannot be scheduled; use containers run",
+            ),
+            (
+                settings.restart != Restart::Always,
+                "replicas are always restarted; leave out --restart",
+            ),
+            (
+                !settings.volumes.is_empty() && self.needs.node.is_none(),
+                "volumes stay on their node; add --node NUMBER",
+            ),
+            (
+                bytes > SERVICE_OPTIONS_BYTES_MAX,
+                "the options are longer than 2048 bytes",
+            ),
+        ];
+        tests
+            .into_iter()
+            .find_map(|(fails, why)| fails.then_some(why))
+    }
+
+    pub fn template(&self, revision: u32) -> Template {
+        Template {
+            revision,
+            needs: self.needs.clone(),
+            image: self.settings.image.clone(),
+            digest: self.settings.digest,
+            options: self.settings.words(),
+            is_served: !self.settings.exposed.is_empty(),
+        }
+    }
+}

@@ -1,0 +1,298 @@
+//! Computes the next plan: one step from what runs towards what is wished.
+//!
+//! It has no memory and no clock, so any node can take over at any time, and repeating a step does no harm.
+//! Invariants: a replica leaves the plan only when it cannot be running, or its node is gone; an exclusive service gets
+//! no new replica while the plan has as many as it wants; a ready replica gives way to an update only when its
+//! replacement is ready, unless there is no room for both.
+
+use super::REPLICAS_MAX;
+use super::placement::Request;
+use super::state::{NodeNumber, Phase, Plan, Replica, ReplicaId, State, Status, Template, port_of};
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::vec::Vec;
+use core::cmp::Reverse;
+
+/// `None` if the plan stays as it is.
+pub fn next_plan(state: &State) -> Option<Plan> {
+    let mut planner = Planner {
+        state: state.clone(),
+        promised: BTreeMap::new(),
+    };
+    planner.forget_stopped();
+    planner.choose_versions();
+    let mut services: Vec<_> = state.wishes.services.iter().collect();
+    // Within a priority, large ones go first: small ones fill the gaps.
+    services.sort_by_key(|(name, _)| {
+        let needs = &planner.state.plan.rollouts[*name].target.needs;
+        Reverse((needs.priority, needs.resources.memory_bytes))
+    });
+    for (name, service) in services {
+        let template = planner.state.plan.rollouts[name].target.clone();
+        planner.shrink(name, service.replicas);
+        planner.grow(name, service.replicas, &template);
+    }
+    let plan = planner.state.plan;
+    (plan != state.plan).then(|| Plan {
+        number: plan.number + 1,
+        ..plan
+    })
+}
+
+struct Planner {
+    state: State,
+    /// Nodes on which room is being made, and for which priority.
+    promised: BTreeMap<NodeNumber, u8>,
+}
+
+impl Planner {
+    /// Removal takes two plans: a node that comes back between them finds the order to stop before it gets a lease.
+    fn forget_stopped(&mut self) {
+        let State {
+            wishes,
+            plan,
+            reports,
+            gone,
+        } = &mut self.state;
+        plan.replicas.retain_mut(|replica| {
+            let is_gone = gone.contains(&replica.node);
+            if let Phase::Leaving(since) = replica.phase {
+                let report = reports.get(&replica.node);
+                let has_stopped = report
+                    .is_some_and(|it| it.plan >= since && !it.replicas.contains_key(&replica.id));
+                return !has_stopped && !is_gone;
+            }
+            replica.phase = match is_gone || !wishes.services.contains_key(&replica.service) {
+                true => Phase::Leaving(plan.number + 1),
+                // Whoever still needs its room says so again.
+                false => Phase::Active,
+            };
+            true
+        });
+    }
+
+    /// Begins updates, ends them, and rolls back those that fail.
+    fn choose_versions(&mut self) {
+        let mut before = core::mem::take(&mut self.state.plan.rollouts);
+        let state = &self.state;
+        let rollouts = state.wishes.services.iter().map(|(name, service)| {
+            let (mut rollout, wished) =
+                (before.remove(name).unwrap_or_default(), &service.template);
+            let new = state
+                .plan
+                .of(name)
+                .filter(|it| it.revision == wished.revision && !it.is_leaving());
+            let failure = new.clone().find_map(|it| match state.status(it) {
+                Some(Status::Failed(why)) => Some((wished.revision, why.clone())),
+                _ => None,
+            });
+            let previous = rollout
+                .stable
+                .clone()
+                .filter(|it| it.revision != wished.revision);
+            let rejected = rollout.rejected.filter(|it| it.0 == wished.revision);
+            rollout.rejected = rejected.or(failure).filter(|_| previous.is_some());
+            rollout.target = previous
+                .filter(|_| rollout.rejected.is_some())
+                .unwrap_or_else(|| wished.clone());
+            let ready = new.filter(|it| state.is_ready(it)).count();
+            let staying = state.plan.of(name).filter(|it| !it.is_leaving()).count();
+            if rollout.rejected.is_none() && ready > 0 && ready == staying {
+                rollout.stable = Some(wished.clone());
+            }
+            (name.clone(), rollout)
+        });
+        self.state.plan.rollouts = rollouts.collect();
+    }
+
+    fn count(&self, service: &str, is_such: fn(&State, &Replica) -> bool) -> usize {
+        self.state
+            .plan
+            .of(service)
+            .filter(|it| is_such(&self.state, it))
+            .count()
+    }
+
+    fn set_phase(&mut self, id: ReplicaId, phase: Phase) {
+        let mut replicas = self.state.plan.replicas.iter_mut();
+        if let Some(replica) = replicas.find(|it| it.id == id && !it.is_leaving()) {
+            replica.phase = phase;
+        }
+    }
+
+    fn stop(&mut self, id: ReplicaId) {
+        self.set_phase(id, Phase::Leaving(self.state.plan.number + 1));
+    }
+
+    /// Stops replicas that are too many, and outdated ones that can be spared.
+    fn shrink(&mut self, service: &str, wanted: usize) {
+        loop {
+            let state = &self.state;
+            let has_too_many = self.count(service, State::is_current) > wanted;
+            let has_spare = self.count(service, State::is_ready) > wanted;
+            let staying = || state.plan.of(service).filter(|it| !it.is_leaving());
+            let spare = staying().filter(|it| match state.is_current(it) {
+                true => has_too_many,
+                false => has_spare || !state.is_ready(it),
+            });
+            let first = spare.min_by_key(|it| {
+                let neighbours = staying().filter(|other| other.node == it.node).count();
+                (
+                    state.is_ready(it),
+                    state.is_current(it),
+                    Reverse((neighbours, it.id)),
+                )
+            });
+            let Some(first) = first else { return };
+            self.stop(first.id);
+        }
+    }
+
+    /// Adds missing replicas; replacements one at a time.
+    fn grow(&mut self, service: &str, wanted: usize, template: &Template) {
+        let request = Request {
+            service,
+            needs: &template.needs,
+        };
+        while self.count(service, State::is_current) < wanted
+            && self.count(service, |_, it| !it.is_leaving()) <= wanted
+        {
+            let is_full = self.state.plan.replicas.len() >= REPLICAS_MAX
+                || (template.needs.is_exclusive && self.count(service, |_, _| true) >= wanted);
+            if let Some(node) = self.choose(request).filter(|_| !is_full) {
+                self.add(service, template, node);
+                continue;
+            }
+            if !self.maybe_stop_first(request, wanted) && !is_full {
+                self.preempt(request);
+            }
+            return;
+        }
+    }
+
+    fn is_open(&self, node: NodeNumber, request: Request<'_>) -> bool {
+        self.promised
+            .get(&node)
+            .is_none_or(|priority| *priority <= request.needs.priority)
+    }
+
+    fn choose(&self, request: Request<'_>) -> Option<NodeNumber> {
+        let state = &self.state;
+        let mut moved = state.plan.of(request.service).filter(|it| !it.is_leaving());
+        let asked = moved.find_map(|it| state.wishes.moves.get(&it.id));
+        let asked = asked.and_then(|asked| {
+            request.choose(state, &|node| node == *asked && self.is_open(node, request))
+        });
+        asked.or_else(|| request.choose(state, &|node| self.is_open(node, request)))
+    }
+
+    fn add(&mut self, service: &str, template: &Template, node: NodeNumber) {
+        let plan = &mut self.state.plan;
+        plan.last_id += 1;
+        while plan
+            .replicas
+            .iter()
+            .any(|it| port_of(it.id) == port_of(plan.last_id))
+        {
+            plan.last_id += 1;
+        }
+        plan.replicas.push(Replica {
+            id: plan.last_id,
+            service: service.into(),
+            revision: template.revision,
+            node,
+            needs: template.needs.clone(),
+            phase: Phase::Active,
+        });
+    }
+
+    /// Where old and new cannot run side by side, one old replica stops first. Says whether that makes room.
+    fn maybe_stop_first(&mut self, request: Request<'_>, wanted: usize) -> bool {
+        let state = &self.state;
+        if wanted == 1 && !request.needs.is_exclusive {
+            return false;
+        }
+        let own = state.plan.of(request.service);
+        let in_the_way = own.clone().filter(|it| !state.is_current(it)).find(|old| {
+            let nodes = request.candidates(state, &|it| it.id == old.id);
+            nodes
+                .iter()
+                .any(|it| it.misfit.is_none() && self.is_open(it.node, request))
+        });
+        let Some(old) = in_the_way.map(|it| it.id) else {
+            return false;
+        };
+        if own.into_iter().all(|it| state.is_ready(it)) {
+            self.stop(old);
+        }
+        true
+    }
+
+    /// Makes room on the node where that takes the fewest replicas of lower priority. They move if they can.
+    fn preempt(&mut self, request: Request<'_>) {
+        let is_lesser =
+            |it: &Replica| it.is_leaving() || it.needs.priority < request.needs.priority;
+        let nodes = request.candidates(&self.state, &is_lesser);
+        let nodes = nodes
+            .iter()
+            .filter(|it| it.misfit.is_none() && self.is_open(it.node, request));
+        let choices = nodes.map(|it| (it.node, self.victims(request, it.node)));
+        let Some((node, victims)) = choices.min_by_key(|(_, victims)| victims.len()) else {
+            return;
+        };
+        self.promised.insert(node, request.needs.priority);
+        for victim in victims {
+            let state = &self.state;
+            let wanted = state
+                .wishes
+                .services
+                .get(&victim.service)
+                .map_or(0, |it| it.replicas);
+            let own = state.plan.of(&victim.service).filter(|it| !it.is_leaving());
+            let is_failing = own
+                .clone()
+                .any(|it| matches!(state.status(it), Some(Status::Failed(_))));
+            let needs = state
+                .plan
+                .rollouts
+                .get(&victim.service)
+                .map_or(&victim.needs, |it| &it.target.needs);
+            let can_move = own.count() > wanted
+                || self
+                    .choose(Request {
+                        service: &victim.service,
+                        needs,
+                    })
+                    .is_some();
+            match can_move && !is_failing {
+                true => self.set_phase(victim.id, Phase::Yielding),
+                false => self.stop(victim.id),
+            }
+        }
+    }
+
+    /// Begins with all of lower priority, and spares each one that is not in the way, the most important first.
+    fn victims(&self, request: Request<'_>, node: NodeNumber) -> Vec<Replica> {
+        let there = self
+            .state
+            .plan
+            .replicas
+            .iter()
+            .filter(|it| it.node == node && !it.is_leaving());
+        let mut lesser: Vec<_> = there
+            .filter(|it| it.needs.priority < request.needs.priority)
+            .collect();
+        lesser.sort_by_key(|it| Reverse(it.needs.priority));
+        let mut leaving: BTreeSet<_> = lesser.iter().map(|it| it.id).collect();
+        lesser.retain(|replica| {
+            leaving.remove(&replica.id);
+            let nodes = request.candidates(&self.state, &|it| {
+                it.node != node || it.is_leaving() || leaving.contains(&it.id)
+            });
+            let fits = nodes
+                .iter()
+                .any(|it| it.node == node && it.misfit.is_none());
+            !fits && leaving.insert(replica.id)
+        });
+        lesser.into_iter().cloned().collect()
+    }
+}

@@ -1,0 +1,159 @@
+//! The scheduler's state in the replicated store: three hashes.
+//!
+//! A plan is a field named by its number, written with `HSETNX`, and only the highest number counts. So of two leaders
+//! that build on the same plan, one loses, and a late write changes nothing.
+
+use super::lease::Leases;
+use super::state::{NodeNumber, NodeReport, Plan, Policy, ReplicaId, Service, State, Wishes};
+use crate::base::time::Instant;
+use crate::cluster::database::{self, Database};
+use crate::cluster::store::state::SCHEDULE;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+use alloc::{format, vec};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+const WISHES: &[u8] = SCHEDULE[0];
+const PLANS: &[u8] = SCHEDULE[1];
+const REPORTS: &[u8] = SCHEDULE[2];
+/// The first byte of every value. Change it with the types in `state.rs`.
+const FORMAT: u8 = 1;
+
+/// One field of the wishes.
+#[derive(Serialize, Deserialize)]
+pub enum Wish {
+    Service(String, Service),
+    Drain(NodeNumber),
+    Move(ReplicaId, NodeNumber),
+    Policy(Policy),
+}
+
+impl Wish {
+    fn field(&self) -> String {
+        match self {
+            Self::Service(name, _) => format!("service {name}"),
+            Self::Drain(node) => format!("drain {node}"),
+            Self::Move(id, _) => format!("move {id}"),
+            Self::Policy(_) => "policy".into(),
+        }
+    }
+
+    pub fn set(&self) -> Vec<u8> {
+        database::request(&[b"HSET", WISHES, self.field().as_bytes(), &encode(self)])
+    }
+
+    pub fn delete(&self) -> Vec<u8> {
+        database::request(&[b"HDEL", WISHES, self.field().as_bytes()])
+    }
+
+    fn add_to(self, wishes: &mut Wishes) {
+        match self {
+            Self::Service(name, service) => wishes.services.extend([(name, service)]),
+            Self::Drain(node) => wishes.drained.extend([node]),
+            Self::Move(id, node) => wishes.moves.extend([(id, node)]),
+            Self::Policy(policy) => wishes.policy = policy,
+        }
+    }
+}
+
+pub fn set_plan(plan: &Plan) -> Vec<u8> {
+    database::request(&[
+        b"HSETNX",
+        PLANS,
+        plan.number.to_string().as_bytes(),
+        &encode(plan),
+    ])
+}
+
+pub fn set_report(node: NodeNumber, beat: u64, report: &NodeReport) -> Vec<u8> {
+    database::request(&[
+        b"HSET",
+        REPORTS,
+        node.to_string().as_bytes(),
+        &encode(&(node, beat, report)),
+    ])
+}
+
+pub fn encode(value: &impl Serialize) -> Vec<u8> {
+    // Writing to a vector does not fail.
+    postcard::to_extend(value, vec![FORMAT]).unwrap_or_default()
+}
+
+/// The value, and what follows it.
+pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<(T, &[u8])> {
+    postcard::take_from_bytes(bytes.strip_prefix(&[FORMAT])?).ok()
+}
+
+/// Keeps a `State` up to date with the store.
+#[derive(Default)]
+pub struct Reader {
+    /// Of each hash, when it was last read.
+    versions: [u64; 3],
+    /// A plan that a later one has replaced.
+    superseded: Option<u64>,
+}
+
+impl Reader {
+    /// Says whether more than beats has changed. `None` if a value has an unknown format; then no lease is renewed.
+    pub fn read(
+        &mut self,
+        now: Instant,
+        database: &Database,
+        state: &mut State,
+        leases: &mut Leases,
+    ) -> Option<bool> {
+        let hashes = SCHEDULE.map(|key| database.hash(key).unwrap_or_default());
+        let [wishes, plans, reports] = [0, 1, 2].map(|index| {
+            let (version, hash) = hashes[index];
+            (version != self.versions[index]).then(|| hash.into_iter().flat_map(|it| it.iter()))
+        });
+        let mut has_changed = wishes.is_some() || plans.is_some();
+        if let Some(fields) = wishes {
+            let mut wishes = Wishes::default();
+            for (_, value) in fields {
+                decode::<Wish>(value)?.0.add_to(&mut wishes);
+            }
+            state.wishes = wishes;
+        }
+        if let Some(fields) = plans {
+            let numbered = fields.map(|(field, value)| {
+                Some((str::from_utf8(field).ok()?.parse::<u64>().ok()?, value))
+            });
+            let mut plans = numbered.collect::<Option<Vec<_>>>()?;
+            plans.sort_by_key(|(number, _)| *number);
+            state.plan = match plans.pop() {
+                Some((_, value)) => decode(value)?.0,
+                None => Plan::default(),
+            };
+            self.superseded = plans.first().map(|(number, _)| *number);
+        }
+        let reports = reports
+            .into_iter()
+            .flatten()
+            .map(|(_, value)| decode::<(NodeNumber, u64, NodeReport)>(value));
+        for ((node, beat, report), _) in reports.collect::<Option<Vec<_>>>()? {
+            leases.on_seen(now, node, beat);
+            has_changed |= state.reports.get(&node) != Some(&report);
+            state.reports.insert(node, report);
+        }
+        self.versions = hashes.map(|(version, _)| version);
+        let before = core::mem::replace(&mut state.gone, leases.gone());
+        Some(has_changed || before != state.gone)
+    }
+
+    /// A request that deletes one field that nobody needs any more.
+    pub fn garbage(&self, state: &State) -> Option<Vec<u8>> {
+        if let Some(number) = self.superseded {
+            return Some(database::request(&[
+                b"HDEL",
+                PLANS,
+                number.to_string().as_bytes(),
+            ]));
+        }
+        let mut moves = state.wishes.moves.iter();
+        let (id, node) =
+            moves.find(|(id, _)| state.plan.replicas.iter().all(|it| it.id != **id))?;
+        Some(Wish::Move(*id, *node).delete())
+    }
+}

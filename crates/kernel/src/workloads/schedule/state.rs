@@ -1,0 +1,273 @@
+//! What all nodes know: the wishes of people, the plan, and the nodes' reports.
+//!
+//! Each part has one kind of writer: commands write wishes, the leader writes the plan, every node its own report.
+
+use crate::base::digest::Digest;
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::net::IpAddr;
+use serde::{Deserialize, Serialize};
+
+pub type NodeNumber = u8;
+pub type ReplicaId = u32;
+
+/// Replicas listen on these ports of their nodes.
+const PORTS: core::ops::Range<u32> = 20_000..30_000;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Resources {
+    /// Of one core.
+    pub cpu_percent: u64,
+    pub memory_bytes: u64,
+    pub containers: u64,
+}
+
+impl Resources {
+    pub const fn plus(self, other: Self) -> Self {
+        Self {
+            cpu_percent: self.cpu_percent.saturating_add(other.cpu_percent),
+            memory_bytes: self.memory_bytes.saturating_add(other.memory_bytes),
+            containers: self.containers.saturating_add(other.containers),
+        }
+    }
+}
+
+/// How the replicas of a group relate to each other.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub enum Placement {
+    /// On as many nodes as possible.
+    #[default]
+    Spread,
+    /// On as few nodes as possible.
+    Cluster,
+    /// Different services of the group never share a node.
+    Partition,
+    /// No two replicas of the group share a node.
+    AntiAffinity,
+}
+
+impl Placement {
+    pub const ALL: [Self; 4] = [
+        Self::Spread,
+        Self::Cluster,
+        Self::Partition,
+        Self::AntiAffinity,
+    ];
+
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Spread => "spread",
+            Self::Cluster => "cluster",
+            Self::Partition => "partition",
+            Self::AntiAffinity => "anti-affinity",
+        }
+    }
+}
+
+/// Chooses among nodes that are equally good for a group.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Strategy {
+    /// The emptiest node.
+    Balanced,
+    /// The node with the lowest number.
+    FirstFit,
+    /// The fullest node.
+    BestFit,
+    /// Of the nodes in use, the one whose free CPU and memory stay most alike, so that neither is stranded.
+    BinPack,
+}
+
+impl Strategy {
+    pub const ALL: [Self; 4] = [Self::Balanced, Self::FirstFit, Self::BestFit, Self::BinPack];
+    pub const NAMES: [&'static str; 4] = crate::names!(Self::ALL);
+
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Balanced => "balanced",
+            Self::FirstFit => "firstfit",
+            Self::BestFit => "bestfit",
+            Self::BinPack => "binpack",
+        }
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Policy {
+    pub strategy: Strategy,
+    /// How much of a node's CPU may be reserved; more than 100 oversubscribes it.
+    pub cpu_percent: u64,
+}
+
+impl Default for Policy {
+    fn default() -> Self {
+        Self {
+            strategy: Strategy::Balanced,
+            cpu_percent: 100,
+        }
+    }
+}
+
+/// What placement needs to know of a replica.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Needs {
+    pub resources: Resources,
+    pub group: String,
+    pub placement: Placement,
+    /// The only node that it may run on.
+    pub node: Option<NodeNumber>,
+    pub priority: u8,
+    /// Never more replicas run than were asked for, not even in an update or a partition.
+    pub is_exclusive: bool,
+}
+
+/// One version of a service.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Template {
+    /// Random; replicas of any other revision are replaced.
+    pub revision: u32,
+    pub needs: Needs,
+    pub image: String,
+    pub digest: Digest,
+    /// Of `containers run`.
+    pub options: Vec<String>,
+    /// It has a port, to which the mesh sends requests.
+    pub is_served: bool,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Service {
+    pub replicas: usize,
+    pub template: Template,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Wishes {
+    pub services: BTreeMap<String, Service>,
+    pub drained: BTreeSet<NodeNumber>,
+    pub moves: BTreeMap<ReplicaId, NodeNumber>,
+    pub policy: Policy,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Phase {
+    Active,
+    /// It makes room for a higher priority as soon as its replacement is ready.
+    Yielding,
+    /// It is to stop, since the plan of that number. It holds its resources until it is known to have stopped.
+    Leaving(u64),
+}
+
+/// A container on a node. It never changes its node or its revision: another one replaces it.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Replica {
+    pub id: ReplicaId,
+    pub service: String,
+    pub revision: u32,
+    pub node: NodeNumber,
+    pub needs: Needs,
+    pub phase: Phase,
+}
+
+impl Replica {
+    pub fn name(&self) -> String {
+        alloc::format!("{}-{}", self.service, self.id)
+    }
+
+    pub const fn is_leaving(&self) -> bool {
+        matches!(self.phase, Phase::Leaving(_))
+    }
+}
+
+pub const fn port_of(id: ReplicaId) -> u16 {
+    (PORTS.start + id % (PORTS.end - PORTS.start)) as u16
+}
+
+/// Which version of a service is to run.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Rollout {
+    pub target: Template,
+    /// The last version of which all replicas were ready.
+    pub stable: Option<Template>,
+    /// A revision that was rolled back, and why.
+    pub rejected: Option<(u32, String)>,
+}
+
+impl Rollout {
+    pub fn templates(&self) -> impl Iterator<Item = &Template> {
+        [&self.target].into_iter().chain(&self.stable)
+    }
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Plan {
+    /// One more than that of the plan from which it was computed.
+    pub number: u64,
+    pub last_id: ReplicaId,
+    pub rollouts: BTreeMap<String, Rollout>,
+    pub replicas: Vec<Replica>,
+}
+
+impl Plan {
+    pub fn of<'a>(&'a self, service: &'a str) -> impl Iterator<Item = &'a Replica> + Clone {
+        self.replicas.iter().filter(move |it| it.service == service)
+    }
+
+    pub fn template(&self, replica: &Replica) -> Option<&Template> {
+        let mut templates = self.rollouts.get(&replica.service)?.templates();
+        templates.find(|it| it.revision == replica.revision)
+    }
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Status {
+    /// Its node does not have the image yet.
+    Pulling,
+    Starting,
+    Ready,
+    Failed(String),
+}
+
+/// What a node says of itself.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct NodeReport {
+    /// The number of the plan that it follows.
+    pub plan: u64,
+    pub address: Option<IpAddr>,
+    pub region: Option<String>,
+    /// What is left for the scheduler beside containers that were started by hand.
+    pub capacity: Resources,
+    /// Every replica that may be running there.
+    pub replicas: BTreeMap<ReplicaId, Status>,
+    /// How the digests of the plan's images begin, as far as it has them.
+    pub images: BTreeSet<u64>,
+}
+
+/// All of it as one node has it at one point of the log.
+#[derive(Clone, Debug, Default)]
+pub struct State {
+    pub wishes: Wishes,
+    pub plan: Plan,
+    pub reports: BTreeMap<NodeNumber, NodeReport>,
+    /// Nodes whose leases have certainly run out.
+    pub gone: BTreeSet<NodeNumber>,
+}
+
+impl State {
+    pub fn status(&self, replica: &Replica) -> Option<&Status> {
+        self.reports.get(&replica.node)?.replicas.get(&replica.id)
+    }
+
+    pub fn is_ready(&self, replica: &Replica) -> bool {
+        !replica.is_leaving() && self.status(replica) == Some(&Status::Ready)
+    }
+
+    /// Is it to stay as and where it is?
+    pub fn is_current(&self, replica: &Replica) -> bool {
+        let rollout = self.plan.rollouts.get(&replica.service);
+        replica.phase == Phase::Active
+            && rollout.is_some_and(|it| it.target.revision == replica.revision)
+            && !self.wishes.drained.contains(&replica.node)
+            && !self.wishes.moves.contains_key(&replica.id)
+    }
+}

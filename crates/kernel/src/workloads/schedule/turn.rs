@@ -1,0 +1,344 @@
+//! The scheduler's turn: reads the store, follows the plan, reports, and plans.
+
+use super::agent::Agent;
+use super::images::Images;
+use super::lease::{BEAT_EVERY, Leases};
+use super::records::{self, Reader};
+use super::state::{NodeNumber, NodeReport, Plan, Resources, State, port_of};
+use super::{REPLICAS_MAX, SCHEDULED_SERVICES_MAX, planner};
+use crate::base::job::Order;
+use crate::base::log::Level;
+use crate::base::measurement::{Value, Visit, hand_out};
+use crate::base::metric::Usage;
+use crate::base::time::{Duration, Instant};
+use crate::cluster::Cluster;
+use crate::cluster::database::Database;
+use crate::net::directory::Listings;
+use crate::net::network::Network;
+use crate::net::packet::Endpoint;
+use crate::subsystem::{Answer, Around, Entry, Subsystem, question};
+use crate::workloads::containers::Containers;
+use alloc::boxed::Box;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+use core::net::Ipv4Addr;
+
+pub const ENTRY: Entry = Entry {
+    commands: &[super::commands::ROWS, super::changes::ROWS],
+    limits: &[super::OWN],
+    ..Entry::of(|_| Box::<Scheduler>::default())
+};
+
+/// Between two rounds; busy nodes have thousands of ticks in that time.
+const ROUND: Duration = Duration::from_millis(50);
+/// Without services, a node only looks whether there are any.
+const IDLE_ROUND: Duration = Duration::from_millis(500);
+/// Before the programs of containers.
+const PLANNING: Order = Order {
+    priority: 2,
+    ..Order::usual(Duration::from_millis(1))
+};
+
+counters! {
+    /// What the scheduler of this node has done.
+    pub struct Counters: "schedule" {
+        /// Plans that this node has proposed.
+        plans,
+        /// Reports that this node has sent.
+        reports,
+        /// Reports and plans that the store has refused.
+        writes_failed,
+    }
+}
+
+#[derive(Default)]
+pub struct Scheduler {
+    pub(super) state: State,
+    pub(super) leases: Leases,
+    pub(super) images: Images,
+    /// Why this node cannot take part.
+    pub(super) problem: Option<String>,
+    reader: Reader,
+    agent: Agent,
+    due: Option<Instant>,
+    is_active: bool,
+    reported: Option<(Instant, NodeReport)>,
+    reporting: Option<Answer<Vec<u8>>>,
+    planning: Planning,
+    /// The state has changed since a plan was last computed.
+    is_stale: bool,
+    counters: Counters,
+}
+
+#[derive(Default)]
+enum Planning {
+    #[default]
+    Idle,
+    Computing(Answer<Option<Plan>>),
+    Writing(Answer<Vec<u8>>),
+}
+
+/// A machine outside of any cluster is its own node 1.
+fn node(around: &Around) -> NodeNumber {
+    around.get::<Cluster>().node().unwrap_or(1)
+}
+
+impl Scheduler {
+    pub(super) fn round(&mut self, around: &mut Around) {
+        let now = around.now();
+        self.read(around);
+        let State { wishes, plan, .. } = &self.state;
+        let has_work =
+            !(wishes.services.is_empty() && plan.rollouts.is_empty() && plan.replicas.is_empty());
+        let is_held = self.leases.is_held(now);
+        self.is_active = has_work || is_held || !self.agent.is_idle() || !self.images.is_idle();
+        if self.is_active {
+            let report = self.follow(around);
+            if has_work {
+                self.report(report, around);
+            }
+            self.plan(around);
+        }
+        let next = now + if self.is_active { ROUND } else { IDLE_ROUND };
+        self.due = Some(
+            self.leases
+                .expiry()
+                .filter(|_| is_held)
+                .map_or(next, |end| end.min(next)),
+        );
+    }
+
+    fn read(&mut self, around: &mut Around) {
+        let (now, database) = (around.now(), around.get::<Database>());
+        if !database.has_data() {
+            return;
+        }
+        match self
+            .reader
+            .read(now, database, &mut self.state, &mut self.leases)
+        {
+            Some(false) => {}
+            Some(true) => {
+                self.is_stale = true;
+                around
+                    .get_mut::<Network>()
+                    .directory
+                    .replace(listings(&self.state));
+            }
+            None => {
+                self.problem = Some(
+                    "another version of RayOS has written the schedule; update this node".into(),
+                )
+            }
+        }
+    }
+
+    fn follow(&mut self, around: &mut Around) -> NodeReport {
+        let (now, node, plan) = (around.now(), node(around), &self.state.plan);
+        let images = self
+            .images
+            .follow(&self.state, self.leases.is_held(now), around);
+        let replicas = self
+            .agent
+            .step(now, (node, plan, &self.leases), around.get_mut());
+        let config = &around.boot().config;
+        let (containers, memory_bytes) = around
+            .get::<Containers>()
+            .room_to_schedule(config.compiler.is_some());
+        // Programs leave the first core to the control loop, unless it is the only one.
+        let cores = around.cpu().cores.len().max(2) - 1;
+        NodeReport {
+            plan: plan.number,
+            address: match around.get::<Cluster>().node() {
+                Some(_) => around
+                    .get::<Network>()
+                    .neighbourhood()
+                    .map(|own| own.address),
+                None => Some(Ipv4Addr::LOCALHOST.into()),
+            },
+            region: config.cluster.region.as_ref().map(ToString::to_string),
+            capacity: Resources {
+                cpu_percent: 100 * cores as u64,
+                memory_bytes: memory_bytes as u64,
+                containers: containers as u64,
+            },
+            replicas,
+            images,
+        }
+    }
+
+    fn report(&mut self, report: NodeReport, around: &mut Around) {
+        let now = around.now();
+        self.reporting = self
+            .reporting
+            .take()
+            .filter(|answer| !self.is_written(answer));
+        let is_due = self
+            .reported
+            .as_ref()
+            .is_none_or(|(at, last)| now >= *at + BEAT_EVERY || *last != report);
+        if is_due && self.reporting.is_none() {
+            let beat = u64::from_le_bytes(around.seed());
+            self.leases.on_sent(now, beat);
+            self.reporting = Some(write(
+                records::set_report(node(around), beat, &report),
+                around,
+            ));
+            self.reported = Some((now, report));
+            self.counters.reports += 1;
+        }
+    }
+
+    fn plan(&mut self, around: &mut Around) {
+        self.planning = match core::mem::take(&mut self.planning) {
+            Planning::Computing(answer) => match answer.take() {
+                None => Planning::Computing(answer),
+                Some(Ok(Some(plan))) => {
+                    tell(&self.state, &plan, around);
+                    self.counters.plans += 1;
+                    // Should the write fail, the plan is computed again.
+                    self.is_stale = true;
+                    Planning::Writing(write(records::set_plan(&plan), around))
+                }
+                Some(_) => Planning::Idle,
+            },
+            Planning::Writing(answer) if !self.is_written(&answer) => Planning::Writing(answer),
+            Planning::Writing(_) | Planning::Idle => {
+                self.begin_planning(around).unwrap_or_default()
+            }
+        };
+    }
+
+    /// Any node could plan; the leader does, so that the others need not.
+    fn begin_planning(&mut self, around: &mut Around) -> Option<Planning> {
+        if !self.leases.may_plan(around.now()) || !around.get::<Database>().is_leader() {
+            return None;
+        }
+        if let Some(request) = self.reader.garbage(&self.state) {
+            return Some(Planning::Writing(write(request, around)));
+        }
+        let state = self.is_stale.then(|| self.state.clone())?;
+        let answer = around
+            .start_job(PLANNING, move || planner::next_plan(&state))
+            .ok()?;
+        self.is_stale = false;
+        Some(Planning::Computing(answer))
+    }
+
+    /// Has the store answered, one way or the other?
+    fn is_written(&mut self, answer: &Answer<Vec<u8>>) -> bool {
+        let Some(reply) = answer.take() else {
+            return false;
+        };
+        self.problem = match reply {
+            Ok(reply) => reply
+                .strip_prefix(b"-")
+                .map(|why| String::from_utf8_lossy(why.trim_ascii()).into()),
+            Err(_) => Some("the store is not available; see raft status".into()),
+        };
+        self.counters.writes_failed += u64::from(self.problem.is_some());
+        true
+    }
+}
+
+fn write(request: Vec<u8>, around: &mut Around) -> Answer<Vec<u8>> {
+    let (reply, answer) = question();
+    // A refusal drops the reply, and the answer says so.
+    let _ = around.get_mut::<Database>().ask(request, None, reply);
+    answer
+}
+
+/// The replicas that the mesh may send requests to.
+fn listings(state: &State) -> Listings {
+    let served = state
+        .plan
+        .rollouts
+        .iter()
+        .filter(|(_, it)| it.target.is_served);
+    let listings = served.map(|(name, _)| {
+        let servers = state
+            .plan
+            .of(name)
+            .filter(|it| state.is_ready(it))
+            .filter_map(|replica| {
+                let node = state.reports.get(&replica.node)?;
+                Some((
+                    Endpoint {
+                        address: node.address?,
+                        port: port_of(replica.id),
+                    },
+                    node.region.clone(),
+                ))
+            });
+        (name.clone(), servers.collect())
+    });
+    listings.collect()
+}
+
+fn tell(before: &State, plan: &Plan, around: &Around) {
+    for replica in plan
+        .replicas
+        .iter()
+        .filter(|it| it.id > before.plan.last_id)
+    {
+        around.note(
+            Level::Info,
+            "schedule",
+            format_args!("placing {} on node {}", replica.name(), replica.node),
+        );
+    }
+    for (name, rollout) in &plan.rollouts {
+        let was_rejected = before
+            .plan
+            .rollouts
+            .get(name)
+            .is_some_and(|it| it.rejected.is_some());
+        if let (Some((_, why)), false) = (&rollout.rejected, was_rejected) {
+            around.note(
+                Level::Warn,
+                "schedule",
+                format_args!("rolling back {name}: {why}"),
+            );
+        }
+    }
+}
+
+impl Subsystem for Scheduler {
+    /// Before the containers' step: after a pause of the machine, none gets a slice on a lease that has run out.
+    fn receive(&mut self, around: &mut Around) {
+        if self.due.is_none_or(|due| due <= around.now()) {
+            self.round(around);
+        }
+    }
+
+    fn step(&mut self, around: &mut Around) {
+        if self.is_active {
+            self.images.step(&self.state, around);
+        }
+    }
+
+    fn next_deadline(&self, around: &Around) -> Option<Instant> {
+        self.due
+            .filter(|_| self.is_active || around.get::<Database>().has_data())
+    }
+
+    fn visit_usages(&self, _: &Around, visit: &mut dyn FnMut(&Usage)) {
+        visit(&usage!(SCHEDULED_SERVICES_MAX, used: self.state.wishes.services.len()));
+        visit(&usage!(REPLICAS_MAX, used: self.state.plan.replicas.len()));
+    }
+
+    fn visit_measurements(&self, _: &Around, visit: &mut Visit<'_>) {
+        self.counters.visit(&[], visit);
+        let state = &self.state;
+        for (name, service) in &state.wishes.services {
+            let ready = state.plan.of(name).filter(|it| state.is_ready(it)).count();
+            let missing = Value::Level(service.replicas.saturating_sub(ready) as u64);
+            let help = "Replicas of a service that are not ready.";
+            hand_out(
+                &[("service", name)],
+                visit,
+                &[("schedule_replicas_missing", help, missing)],
+            );
+        }
+    }
+}

@@ -1,0 +1,92 @@
+//! Three whole kernels: the node of an exclusive container is cut off or loses its power, again and again.
+
+use rayos_kernel::base::time::Duration;
+use rayos_kernel::workloads::containers::Containers;
+use rayos_sim::segment::Segment;
+use rayos_sim::{DiskSettings, Settings, World, programs};
+
+const SECOND: Duration = Duration::from_secs(1);
+const FILE: &str = "services:\n  one:\n    image: web.wasm\n    expose: [80]\n    deploy:\n      exclusive: true\n";
+
+fn cluster(lan: &Segment) -> World {
+    let machine = |node: u64| Settings {
+        seed: node,
+        command_line: format!(
+            "shell=framed ip=off node={node} cluster-key=scenario-key founders=3"
+        ),
+        disks: vec![DiskSettings::ssd(64)],
+        segments: vec![Segment::new(node), lan.clone()],
+        ..Settings::default()
+    };
+    let mut world = World::new((1..=3).map(machine).collect());
+    world.run_for(SECOND);
+    (0..3).for_each(|node| world.lay_out(node, "disk0"));
+    world.run_for(SECOND);
+    // A custom section of 2^17 bytes: the image travels in several parts.
+    let program = [
+        programs::compile("web").unwrap(),
+        vec![0, 0x80, 0x80, 8],
+        vec![1; 1 << 17],
+    ]
+    .concat();
+    world.put_file(2, "web.wasm", &program).unwrap();
+    world.put_file(2, "one.yaml", FILE.as_bytes()).unwrap();
+    assert_eq!(
+        world.answer_of(2, "schedule apply one.yaml"),
+        "created one\n"
+    );
+    world
+}
+
+/// Runs for five seconds; gives the machine that has the container then. Two never have, at any event.
+fn watch(world: &mut World, off: Option<usize>) -> usize {
+    let names: Vec<_> = (1..10).map(|id| format!("one-{id}")).collect();
+    let (mut hosts, mut events) = (Vec::new(), 0);
+    world.run_until(Duration::from_secs(5), |world| {
+        let has_it = |node: &usize| {
+            let containers = world.kernel(*node).around().get::<Containers>();
+            names
+                .iter()
+                .any(|name| containers.scheduled(name).is_some())
+        };
+        hosts = (0..3)
+            .filter(|node| Some(*node) != off)
+            .filter(has_it)
+            .collect();
+        assert!(hosts.len() <= 1, "it runs on {hosts:?}");
+        events += 1;
+        assert!(events < 20_000, "a node does not sleep");
+        false
+    });
+    let host = *hosts.first().expect("it runs within 5 s");
+    assert!(
+        world
+            .answer_of(host, "net fetch http://one.mesh:8000/")
+            .contains("hello")
+    );
+    host
+}
+
+#[test]
+fn an_exclusive_container_is_replaced_within_5_s_and_never_runs_twice() {
+    let lan = Segment::new(0);
+    let mut world = cluster(&lan);
+    let mut host = watch(&mut world, None);
+    for is_crash in [false, false, false, true, true, true] {
+        let lost = host;
+        match is_crash {
+            true => world.crash(lost),
+            false => (0..3).for_each(|other| {
+                lan.cut(lost, other);
+                lan.cut(other, lost);
+            }),
+        }
+        host = watch(&mut world, is_crash.then_some(lost));
+        assert_ne!(host, lost);
+        match is_crash {
+            true => world.restart(lost),
+            false => lan.heal(),
+        }
+        assert_eq!(watch(&mut world, None), host);
+    }
+}

@@ -1,0 +1,5 @@
+//! The cluster's scheduler: alone over a modelled log, and in whole kernels.
+
+mod kernels;
+mod model;
+mod runs;

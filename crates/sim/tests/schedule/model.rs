@@ -1,0 +1,233 @@
+//! The kernel's planner and leases on nodes that crash, lag, are cut off, and disagree about who leads.
+
+use rayos_kernel::base::prng::Prng;
+use rayos_kernel::base::time::{Duration, Instant};
+use rayos_kernel::workloads::schedule::lease::{BEAT_EVERY, Duty, Leases};
+use rayos_kernel::workloads::schedule::planner::next_plan;
+use rayos_kernel::workloads::schedule::state::*;
+use std::collections::BTreeMap;
+
+pub const STEPS_PER_S: u64 = 4;
+pub const CAPACITY: Resources = Resources {
+    cpu_percent: 100,
+    memory_bytes: 100,
+    containers: 8,
+};
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Bug {
+    RunsWithoutLease,
+    LatePlanWins,
+    NobodyIsGone,
+    GroupsAreIgnored,
+    MemoryIsIgnored,
+}
+
+enum Write {
+    Wishes(Wishes),
+    Plan(Plan),
+    Report(NodeNumber, u64, NodeReport),
+}
+
+#[derive(Default)]
+pub struct Node {
+    pub is_off: bool,
+    pub is_cut: bool,
+    pub leads: bool,
+    /// Its clock is fast by so many percent.
+    pub drift: u64,
+    pub running: BTreeMap<ReplicaId, (Replica, Status)>,
+    pub state: State,
+    applied: usize,
+    leases: Leases,
+    is_stale: bool,
+    reported: Option<Instant>,
+    /// The beat of the report that is on its way.
+    awaited: Option<u64>,
+}
+
+pub struct Model {
+    pub nodes: Vec<Node>,
+    pub wishes: Wishes,
+    pub prng: Prng,
+    /// Writes that have not reached the log, and their nodes.
+    sent: Vec<(usize, Write)>,
+    log: Vec<Write>,
+    steps: u64,
+    bug: Option<Bug>,
+}
+
+impl Model {
+    pub fn new(prng: Prng, nodes: usize, bug: Option<Bug>) -> Self {
+        let nodes = (0..nodes)
+            .map(|place| Node {
+                leads: place == 0,
+                ..Node::default()
+            })
+            .collect();
+        Self {
+            nodes,
+            wishes: Wishes::default(),
+            prng,
+            sent: Vec::new(),
+            log: Vec::new(),
+            steps: 0,
+            bug,
+        }
+    }
+
+    pub fn wish(&mut self, change: impl FnOnce(&mut Wishes)) {
+        change(&mut self.wishes);
+        let mut wishes = self.wishes.clone();
+        if self.bug == Some(Bug::GroupsAreIgnored) {
+            wishes
+                .services
+                .values_mut()
+                .for_each(|it| it.template.needs.placement = Placement::Cluster);
+        }
+        self.log.push(Write::Wishes(wishes));
+    }
+
+    /// With `is_late`, writes overtake each other and nodes lag behind the log.
+    pub fn step(&mut self, is_late: bool) {
+        self.steps += 1;
+        let arrived = self.sent.extract_if(.., |(from, _)| {
+            !(self.nodes[*from].is_cut || is_late && self.prng.one_in(2))
+        });
+        self.log.extend(arrived.map(|(_, write)| write));
+        for (place, node) in self
+            .nodes
+            .iter_mut()
+            .enumerate()
+            .filter(|(_, it)| !it.is_off)
+        {
+            let now = Instant::ZERO
+                + Duration::from_millis(self.steps * (1000 + 10 * node.drift) / STEPS_PER_S);
+            if !(node.is_cut || is_late && self.prng.one_in(3)) {
+                node.read(now, &self.log, self.bug);
+            }
+            let number = place as NodeNumber + 1;
+            node.follow(now, number, &mut self.prng, self.bug);
+            let writes = [
+                node.report(now, number, self.prng.next_u64(), self.bug),
+                node.plan(now),
+            ];
+            self.sent
+                .extend(writes.into_iter().flatten().map(|write| (place, write)));
+        }
+    }
+
+    pub fn running<'a>(&'a self, service: &'a str) -> impl Iterator<Item = &'a (Replica, Status)> {
+        self.nodes
+            .iter()
+            .flat_map(|it| it.running.values())
+            .filter(move |it| it.0.service == service)
+    }
+}
+
+impl Node {
+    pub fn crash(&mut self) {
+        *self = Self {
+            is_off: true,
+            drift: self.drift,
+            ..Self::default()
+        };
+    }
+
+    fn read(&mut self, now: Instant, log: &[Write], bug: Option<Bug>) {
+        let state = &mut self.state;
+        for write in &log[self.applied..] {
+            match write {
+                Write::Wishes(wishes) => state.wishes = wishes.clone(),
+                Write::Plan(plan)
+                    if plan.number > state.plan.number || bug == Some(Bug::LatePlanWins) =>
+                {
+                    state.plan = plan.clone()
+                }
+                Write::Plan(_) => {}
+                Write::Report(node, beat, report) => {
+                    self.leases.on_seen(now, *node, *beat);
+                    self.awaited.take_if(|own| own == beat);
+                    if state.reports.get(node) == Some(report) {
+                        continue;
+                    }
+                    state.reports.insert(*node, report.clone());
+                }
+            }
+            self.is_stale = true;
+        }
+        self.applied = log.len();
+        let gone = self.leases.gone();
+        if bug != Some(Bug::NobodyIsGone) && gone != state.gone {
+            (state.gone, self.is_stale) = (gone, true);
+        }
+    }
+
+    /// Containers take a random time to start and to drain. Those of the image `bad` fail.
+    fn follow(&mut self, now: Instant, number: NodeNumber, prng: &mut Prng, bug: Option<Bug>) {
+        let mut before = std::mem::take(&mut self.running);
+        for replica in self
+            .state
+            .plan
+            .replicas
+            .iter()
+            .filter(|it| it.node == number)
+        {
+            let duty = match self.leases.duty(now, replica) {
+                Duty::Stop if bug == Some(Bug::RunsWithoutLease) && !replica.is_leaving() => {
+                    Duty::Keep
+                }
+                duty => duty,
+            };
+            let running = match (duty, before.remove(&replica.id)) {
+                (Duty::Run, None) => (replica.clone(), Status::Starting),
+                (Duty::Stop, _) | (_, None) => continue,
+                (Duty::Drain, _) if prng.one_in(2) => continue,
+                (_, Some((known, Status::Starting))) if prng.one_in(2) => {
+                    match self.state.plan.template(replica) {
+                        Some(template) if template.image != "bad" => (known, Status::Ready),
+                        _ => (known, Status::Failed("trap".into())),
+                    }
+                }
+                (_, Some(running)) => running,
+            };
+            self.running.insert(replica.id, running);
+        }
+    }
+
+    fn report(
+        &mut self,
+        now: Instant,
+        number: NodeNumber,
+        beat: u64,
+        bug: Option<Bug>,
+    ) -> Option<Write> {
+        if self.awaited.is_some() || self.reported.is_some_and(|at| now < at + BEAT_EVERY) {
+            return None;
+        }
+        (self.awaited, self.reported) = (Some(beat), Some(now));
+        self.leases.on_sent(now, beat);
+        let report = NodeReport {
+            plan: self.state.plan.number,
+            capacity: match bug {
+                Some(Bug::MemoryIsIgnored) => Resources {
+                    memory_bytes: 1000,
+                    ..CAPACITY
+                },
+                _ => CAPACITY,
+            },
+            replicas: self
+                .running
+                .iter()
+                .map(|(id, it)| (*id, it.1.clone()))
+                .collect(),
+            ..NodeReport::default()
+        };
+        Some(Write::Report(number, beat, report))
+    }
+
+    fn plan(&mut self, now: Instant) -> Option<Write> {
+        let is_due = self.leads && self.leases.may_plan(now) && std::mem::take(&mut self.is_stale);
+        is_due.then(|| next_plan(&self.state))?.map(Write::Plan)
+    }
+}

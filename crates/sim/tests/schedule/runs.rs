@@ -1,0 +1,259 @@
+//! Seeded runs of the model: nothing runs twice or where it may not, and in the end every wish is met or cannot be.
+
+use super::model::{Bug, CAPACITY, Model, STEPS_PER_S};
+use rayos_kernel::base::prng::Prng;
+use rayos_kernel::workloads::schedule::state::*;
+
+fn service(group: &str, replicas: usize, memory_bytes: u64) -> Service {
+    let resources = Resources {
+        cpu_percent: 0,
+        memory_bytes,
+        containers: 1,
+    };
+    let needs = Needs {
+        resources,
+        group: group.into(),
+        ..Needs::default()
+    };
+    Service {
+        replicas,
+        template: Template {
+            revision: 1,
+            needs,
+            ..Template::default()
+        },
+    }
+}
+
+fn run(seed: u64, bug: Option<Bug>) -> Result<(), String> {
+    let mut model = Model::new(Prng::new(seed), 3 + seed as usize % 3, bug);
+    let prng = &mut Prng::new(!seed);
+    model
+        .nodes
+        .iter_mut()
+        .for_each(|it| it.drift = prng.below(10));
+    for name in ["a", "b", "c", "d"] {
+        let mut new = service(
+            [name, "shared"][prng.below(2) as usize],
+            1 + prng.below(3) as usize,
+            5 + prng.below(50),
+        );
+        let needs = &mut new.template.needs;
+        needs.resources.cpu_percent = prng.below(50);
+        needs.placement = Placement::ALL[prng.below(4) as usize];
+        (needs.priority, needs.is_exclusive) = (prng.below(3) as u8, prng.one_in(2));
+        model.wish(|wishes| wishes.services.extend([(name.into(), new)]));
+    }
+    for _ in 0..40 * STEPS_PER_S {
+        if prng.one_in(4) {
+            disturb(&mut model, prng);
+        }
+        model.step(true);
+        check_safety(&model)?;
+    }
+    // All but the last node come back.
+    let last = model.nodes.len() - 1;
+    for (place, node) in model.nodes.iter_mut().enumerate() {
+        (node.is_off, node.is_cut, node.leads) = (node.is_off && place == last, false, place == 0);
+    }
+    settle(&mut model, &|_| true)?;
+    check_wishes(&model)
+}
+
+fn disturb(model: &mut Model, prng: &mut Prng) {
+    let place = prng.below(model.nodes.len() as u64) as usize;
+    let (node, number) = (&mut model.nodes[place], place as NodeNumber + 1);
+    let name = ["a", "b", "c", "d"][prng.below(4) as usize];
+    let mut changed = model.wishes.services[name].clone();
+    match prng.below(14) {
+        0 => node.crash(),
+        1 => node.is_cut = true,
+        2..6 => (node.is_off, node.is_cut) = (false, false),
+        6..9 => node.leads = !prng.one_in(3),
+        9 => model.wishes.drained = prng.one_in(2).then_some(number).into_iter().collect(),
+        10 => model
+            .wishes
+            .moves
+            .extend([(node.state.plan.last_id, number)]),
+        11 => model.wishes.policy.strategy = Strategy::ALL[prng.below(4) as usize],
+        12 if !changed.template.needs.is_exclusive => changed.replicas = prng.below(5) as usize,
+        _ => {
+            changed.template.revision += 1;
+            changed.template.image = if prng.one_in(4) { "bad" } else { "good" }.into();
+        }
+    }
+    model.wish(|wishes| wishes.services.extend([(name.into(), changed)]));
+}
+
+/// Until the plan has not changed for eight seconds; `holds` must be true all the time.
+fn settle(model: &mut Model, holds: &dyn Fn(&Model) -> bool) -> Result<(), String> {
+    let mut quiet = 0;
+    for _ in 0..300 * STEPS_PER_S {
+        let before = model.nodes[0].state.plan.number;
+        model.step(false);
+        check_safety(model)?;
+        quiet = if model.nodes[0].state.plan.number == before {
+            quiet + 1
+        } else {
+            0
+        };
+        if !holds(model) {
+            return Err("too few replicas are ready".into());
+        }
+        if quiet == 8 * STEPS_PER_S {
+            return Ok(());
+        }
+    }
+    Err(format!("the plan never rests: {:?}", model.nodes[0].state))
+}
+
+/// May these services share a node? Judged by the wishes, without the kernel's code.
+fn get_along<'a>(model: &Model, names: impl Iterator<Item = &'a String>) -> bool {
+    let all: Vec<_> = names
+        .map(|name| (name, &model.wishes.services[name].template.needs))
+        .collect();
+    let sum = |of: fn(Resources) -> u64| {
+        all.iter().map(|it| of(it.1.resources)).sum::<u64>() <= of(CAPACITY)
+    };
+    let is_content = |(name, needs): &(&String, &Needs)| {
+        let mut group = all.iter().filter(|it| it.1.group == needs.group);
+        match needs.placement {
+            Placement::AntiAffinity => group.count() == 1,
+            Placement::Partition => group.all(|it| it.0 == *name),
+            _ => true,
+        }
+    };
+    sum(|it| it.cpu_percent)
+        && sum(|it| it.memory_bytes)
+        && sum(|it| it.containers)
+        && all.iter().all(is_content)
+}
+
+fn check_safety(model: &Model) -> Result<(), String> {
+    for (name, service) in &model.wishes.services {
+        if service.template.needs.is_exclusive && model.running(name).count() > service.replicas {
+            return Err(format!("{name} runs too often"));
+        }
+    }
+    let mut nodes = model.nodes.iter();
+    match nodes.position(|node| !get_along(model, node.running.values().map(|it| &it.0.service))) {
+        Some(place) => Err(format!(
+            "node {} runs what does not fit together",
+            place + 1
+        )),
+        None => Ok(()),
+    }
+}
+
+fn check_wishes(model: &Model) -> Result<(), String> {
+    let state = &model.nodes[0].state;
+    for (name, service) in &model.wishes.services {
+        let open = (1..)
+            .zip(&model.nodes)
+            .filter(|(number, it)| !it.is_off && !model.wishes.drained.contains(number));
+        let has_room = |least_priority: u8| {
+            open.clone().any(|(_, node)| {
+                let staying = node
+                    .running
+                    .values()
+                    .filter(|it| it.0.needs.priority >= least_priority);
+                get_along(model, staying.map(|it| &it.0.service).chain([name]))
+            })
+        };
+        let count = model.running(name).count();
+        let is_failing = model.running(name).any(|it| it.1 != Status::Ready);
+        let is_outdated = |(replica, _): &(Replica, Status)| {
+            model.wishes.drained.contains(&replica.node)
+                || (service.template.image != "bad"
+                    && replica.revision != service.template.revision)
+        };
+        let problem = if count < service.replicas && has_room(service.template.needs.priority) {
+            "lacks replicas"
+        } else if count > service.replicas && !is_failing {
+            "has too many replicas"
+        } else if !is_failing && model.running(name).any(is_outdated) && has_room(0) {
+            "has an outdated replica"
+        } else {
+            continue;
+        };
+        return Err(format!("{name} {problem}: {state:?}"));
+    }
+    Ok(())
+}
+
+#[test]
+fn wishes_are_met_whatever_happens_to_nodes() {
+    let seeds = match std::env::var("RAYOS_SEED").map(|seed| seed.parse().expect("a number")) {
+        Ok(seed) => seed..seed + 1,
+        Err(_) if std::env::var_os("RAYOS_LONG").is_some() => 0..5_000,
+        Err(_) => 0..500,
+    };
+    for seed in seeds {
+        if let Err(why) = run(seed, None) {
+            panic!("{why}\nto repeat it: RAYOS_SEED={seed} cargo test -p rayos-sim wishes_are_met");
+        }
+    }
+}
+
+#[test]
+fn planted_bugs_are_found() {
+    for bug in [
+        Bug::RunsWithoutLease,
+        Bug::LatePlanWins,
+        Bug::NobodyIsGone,
+        Bug::GroupsAreIgnored,
+        Bug::MemoryIsIgnored,
+    ] {
+        assert!(
+            (0..500).any(|seed| run(seed, Some(bug)).is_err()),
+            "{bug:?} is not found"
+        );
+    }
+}
+
+fn deploy(model: &mut Model, name: &str, service: &Service, (watched, least): (&str, usize)) {
+    model.wish(|wishes| wishes.services.extend([(name.into(), service.clone())]));
+    let holds = |model: &Model| {
+        model
+            .running(watched)
+            .filter(|it| it.1 == Status::Ready)
+            .count()
+            >= least
+    };
+    assert_eq!(settle(model, &holds), Ok(()));
+}
+
+fn nodes_of(model: &Model, service: &str) -> Vec<NodeNumber> {
+    model.running(service).map(|it| it.0.node).collect()
+}
+
+#[test]
+fn updates_keep_all_replicas_ready_and_spread_and_a_bad_one_is_rolled_back() {
+    let (mut model, mut web) = (Model::new(Prng::new(1), 3, None), service("web", 6, 10));
+    deploy(&mut model, "web", &web, ("web", 0));
+    for (revision, image) in [(2, "good"), (3, "bad")] {
+        (web.template.revision, web.template.image) = (revision, image.into());
+        deploy(&mut model, "web", &web, ("web", 6));
+        assert!(model.running("web").all(|it| it.0.revision == 2));
+        assert_eq!(nodes_of(&model, "web"), [1, 1, 2, 2, 3, 3]);
+    }
+}
+
+#[test]
+fn a_higher_priority_moves_others_before_it_stops_them() {
+    let mut model = Model::new(Prng::new(1), 2, None);
+    deploy(&mut model, "small", &service("small", 2, 40), ("small", 0));
+    let mut large = service("large", 1, 90);
+    large.template.needs.priority = 1;
+    deploy(&mut model, "large", &large, ("small", 2));
+    assert_eq!(
+        (nodes_of(&model, "large"), nodes_of(&model, "small")),
+        (vec![1], vec![2, 2])
+    );
+    large.replicas = 2;
+    deploy(&mut model, "large", &large, ("large", 1));
+    assert_eq!(
+        (nodes_of(&model, "large"), nodes_of(&model, "small")),
+        (vec![1, 2], vec![])
+    );
+}

@@ -1,0 +1,19 @@
+//! The demo on three real nodes, and what Redis clients can do to its services.
+
+use anyhow::{Context, anyhow, ensure};
+
+#[test]
+fn no_request_fails_while_the_cluster_updates_moves_and_drains() -> anyhow::Result<()> {
+    let program = rayos_sim::programs::compile("web").map_err(|why| anyhow!(why))?;
+    let mut cluster = xtask::demo::show(program)?;
+    let port = cluster.port(1, 6379).context("the store's port")?;
+    let mut client = redis::Client::open(("127.0.0.1", port))?.get_connection()?;
+    let refused = redis::cmd("DEL")
+        .arg("rayos:schedule:wishes")
+        .exec(&mut client);
+    ensure!(refused.is_err_and(|error| error.code() == Some("NOPERM")));
+    redis::cmd("FLUSHALL").exec(&mut client)?;
+    let scaled = cluster.run(1, "schedule scale shop 1")?;
+    ensure!(scaled.ok, "{}", scaled.output);
+    Ok(())
+}

@@ -1,0 +1,253 @@
+//! `demo`: a shop on three nodes is updated, moved and loses its leader, all under load.
+
+mod customers;
+
+use std::io::{self, IsTerminal};
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, ensure};
+use serde_json::{Map, Value};
+
+use crate::cluster::{Cluster, Plan};
+use crate::doctor::{self, Purpose};
+use crate::examples;
+use crate::kernel::{self, Build};
+use crate::outcome::Outcome;
+use crate::serve_once::serve_once;
+use crate::workspace::Scratch;
+
+const SERVICES: [&str; 4] = ["shop", "cart", "stock", "search"];
+const REPLICAS: usize = 3;
+const MESH_PORT: u16 = 8000;
+const STEP_WITHIN: Duration = Duration::from_secs(120);
+const LOOK_EVERY: Duration = Duration::from_millis(100);
+
+/// Boot three nodes, run a shop on them, and update, move and break it under load
+#[derive(clap::Args, Debug)]
+pub struct Options {}
+
+pub fn command(_: &Options) -> anyhow::Result<ExitCode> {
+    doctor::provide(&[Purpose::Build, Purpose::Run])?;
+    let scratch = Scratch::new()?;
+    let program = examples::build("examples/web.rs", scratch.path());
+    let program = program.context("the shop needs `rustup target add wasm32-wasip1`")?;
+    kernel::ensure(Build::Release)?;
+    let _cluster = show(std::fs::read(program)?)?;
+    if io::stdin().is_terminal() {
+        println!("the cluster keeps running; press Enter to stop it");
+        io::stdin().read_line(&mut String::new())?;
+    }
+    Ok(Outcome::Success.into())
+}
+
+/// Plays all steps with this web server, and prints what each took. A request that fails in a planned step is an error.
+pub fn show(program: Vec<u8>) -> anyhow::Result<Cluster> {
+    let began = Instant::now();
+    let mut plan = Plan::new(3);
+    plan.machine = plan
+        .machine
+        .memory_mib(256)
+        .setting("founders=3 store=open");
+    let mut demo = Demo {
+        cluster: Cluster::boot(&plan)?,
+        at: 1,
+    };
+    let leader = demo.leader()?;
+    println!(
+        "booted 3 nodes in {:.1?}; node {leader} leads",
+        began.elapsed()
+    );
+    demo.deploy(program)?;
+    demo.change(
+        "rolled out a new version of shop",
+        &format!("{} --env VERSION=2", run_line("shop")),
+    )?;
+    let first = demo
+        .rows("schedule containers")?
+        .into_iter()
+        .find(|it| it["node"] != 2);
+    let name = first
+        .as_ref()
+        .and_then(|it| it["name"].as_str())
+        .context("no container to move")?;
+    demo.change(
+        &format!("moved {name} to node 2"),
+        &format!("schedule move {name} 2"),
+    )?;
+    demo.kill_leader()?;
+    let node = demo.at;
+    demo.change(
+        &format!("drained node {node}"),
+        &format!("schedule drain {node}"),
+    )?;
+    ensure!(
+        demo.is_complete_without(node)?,
+        "node {node} still has containers"
+    );
+    println!("all of it took {:.1?}", began.elapsed());
+    Ok(demo.cluster)
+}
+
+fn run_line(service: &str) -> String {
+    format!("schedule run web --name {service} --expose 80 --memory 1M --replicas {REPLICAS}")
+}
+
+struct Demo {
+    cluster: Cluster,
+    /// The node whose shell is used.
+    at: u8,
+}
+
+impl Demo {
+    fn deploy(&mut self, program: Vec<u8>) -> anyhow::Result<()> {
+        let (began, (port, _)) = (Instant::now(), serve_once(program)?);
+        self.ask(&format!("containers pull http://10.0.2.2:{port}/ web"))?;
+        for service in SERVICES {
+            self.ask(&run_line(service))?;
+        }
+        self.ask("mesh route all --path / --host localhost --to shop")?;
+        self.until("all services run", Self::is_settled)?;
+        println!(
+            "started {} containers of {} services in {:.1?}",
+            SERVICES.len() * REPLICAS,
+            SERVICES.len(),
+            began.elapsed()
+        );
+        for (name, port) in [("shop", MESH_PORT), ("dashboard", 80)] {
+            let port = self
+                .cluster
+                .port(1, port)
+                .context("the port is not forwarded")?;
+            customers::get(port, "localhost")?;
+            println!("the {name} answers at http://localhost:{port}/");
+        }
+        Ok(())
+    }
+
+    fn change(&mut self, done: &str, line: &str) -> anyhow::Result<()> {
+        let (took, tally) = customers::during(&self.entrances(None), || {
+            self.ask(line)?;
+            self.until(line, Self::is_settled)
+        })?;
+        println!("{done} in {took:.1?}: {tally}");
+        ensure!(tally.failures.is_empty(), "{}", tally.failures[0]);
+        Ok(())
+    }
+
+    fn kill_leader(&mut self) -> anyhow::Result<()> {
+        let leader = self.leader()?;
+        self.at = leader % 3 + 1;
+        self.ask("monitor add node-down cluster_nodes_gone > 0 quiet 1s")?;
+        let killed = Instant::now();
+        let (took, tally) = customers::during(&self.entrances(Some(leader)), || {
+            self.cluster.crash(leader)?;
+            self.until("the containers are replaced", |demo| {
+                demo.is_complete_without(leader)
+            })
+        })?;
+        println!(
+            "killed node {leader}, the leader; its containers ran elsewhere after {took:.1?}: {tally}"
+        );
+        self.until("the alert fires", Self::is_alerting)?;
+        println!(
+            "the alert node-down was firing after {:.1?}",
+            killed.elapsed()
+        );
+        let restarted = Instant::now();
+        self.cluster.start(&[leader])?;
+        self.until("the alert resolves", |demo| Ok(!demo.is_alerting()?))?;
+        println!(
+            "restarted node {leader}; the alert resolved after {:.1?}",
+            restarted.elapsed()
+        );
+        self.until("all nodes report", |demo| {
+            Ok(demo
+                .rows("schedule nodes")?
+                .iter()
+                .all(|it| it["state"] == "ready"))
+        })?;
+        Ok(())
+    }
+
+    fn entrances(&self, but: Option<u8>) -> Vec<u16> {
+        let nodes = self.cluster.numbers().filter(|node| Some(*node) != but);
+        nodes
+            .filter_map(|node| self.cluster.port(node, MESH_PORT))
+            .collect()
+    }
+
+    fn leader(&mut self) -> anyhow::Result<u8> {
+        let mut leader = 0;
+        self.until("a node leads", |demo| {
+            leader = leader % 3 + 1;
+            Ok(demo
+                .cluster
+                .run(leader, "raft status | json")?
+                .output
+                .contains(r#""role":"leader""#))
+        })?;
+        Ok(leader)
+    }
+
+    fn is_settled(&mut self) -> anyhow::Result<bool> {
+        Ok(self
+            .rows("schedule status")?
+            .iter()
+            .all(|it| it["state"] == "running")
+            && self.is_complete_without(0)?)
+    }
+
+    fn is_complete_without(&mut self, node: u8) -> anyhow::Result<bool> {
+        let rows = self.rows("schedule containers")?;
+        Ok(rows.len() == SERVICES.len() * REPLICAS
+            && rows
+                .iter()
+                .all(|it| it["state"] == "ready" && it["node"] != node))
+    }
+
+    fn is_alerting(&mut self) -> anyhow::Result<bool> {
+        Ok(self
+            .rows("monitor alerts")?
+            .iter()
+            .any(|it| it["alert"] == "node-down" && it["state"] == "firing"))
+    }
+
+    fn until(
+        &mut self,
+        what: &str,
+        mut holds: impl FnMut(&mut Self) -> anyhow::Result<bool>,
+    ) -> anyhow::Result<Duration> {
+        let began = Instant::now();
+        while !holds(self)? {
+            ensure!(
+                began.elapsed() < STEP_WITHIN,
+                "timed out: {what}\n{}",
+                self.ask("schedule containers; schedule nodes")?
+            );
+            std::thread::sleep(LOOK_EVERY);
+        }
+        Ok(began.elapsed())
+    }
+
+    fn ask(&mut self, line: &str) -> anyhow::Result<String> {
+        let answer = self.cluster.run(self.at, line)?;
+        ensure!(answer.ok, "{line}: {}", answer.output.trim());
+        Ok(answer.output)
+    }
+
+    /// The rows of the table with which an answer begins, by the names of its columns.
+    fn rows(&mut self, command: &str) -> anyhow::Result<Vec<Map<String, Value>>> {
+        let answer: Value = serde_json::from_str(&self.ask(&format!("{command} | json"))?)?;
+        let items = |value: &Value| value.as_array().cloned().unwrap_or_default();
+        let table = &answer["report"][0];
+        let columns = items(&table["columns"]);
+        let names = columns
+            .iter()
+            .filter_map(|name| name.as_str().map(String::from));
+        Ok(items(&table["rows"])
+            .iter()
+            .map(|row| names.clone().zip(items(row)).collect())
+            .collect())
+    }
+}
