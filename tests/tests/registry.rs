@@ -131,6 +131,9 @@ fn pull(lab: &Lab, guest: &mut Guest, module: &[u8]) -> anyhow::Result<()> {
     entry["platform"] = json!({"architecture": "wasm", "os": "wasip1"});
     let index = json!({"schemaVersion": 2, "mediaType": INDEX, "manifests": [entry]});
     push(lab, Some("all"), INDEX, index.to_string().as_bytes())?;
+    let mut deep = index.clone();
+    deep["more"] = (0..200).fold(Value::Null, |inner, _| json!({"a": inner}));
+    push(lab, Some("deep"), INDEX, deep.to_string().as_bytes())?;
     let image = "registry.test:5000/team/dial";
     let pinned = entry["digest"].as_str().unwrap_or_default();
     let stored = digest(module).replace(':', " ");
@@ -142,6 +145,7 @@ fn pull(lab: &Lab, guest: &mut Guest, module: &[u8]) -> anyhow::Result<()> {
     expect(guest, &format!("pull {image}@{pinned}"), &stored)?;
     expect(guest, &format!("pull {image}:2"), "404")?;
     expect(guest, &format!("pull {image}:linux"), "not a WebAssembly")?;
+    expect(guest, &format!("pull {image}:deep"), "invalid manifest")?;
     tamper(lab, &digest(module), |bytes| bytes[100_000] ^= 1)?;
     expect(guest, &format!("pull {image}:1"), "program does not match")?;
     tamper(lab, pinned, |bytes| bytes.push(b' '))?;

@@ -86,9 +86,9 @@ impl Pipe {
             is_news |= self.finish();
         }
         let before = (connection.is_ended, connection.is_broken);
-        connection.is_ended = self.is_ended();
+        connection.is_ended |= self.is_ended();
         // A broken connection reads as ended, so it must not overtake bytes that the program still wants.
-        connection.is_broken = self.is_closed() && connection.is_ended;
+        connection.is_broken |= self.is_closed() && connection.is_ended;
         is_news || before != (connection.is_ended, connection.is_broken)
     }
 

@@ -114,7 +114,8 @@ impl Containers {
         let largest = pods.iter().map(|pod| self.members(pod).count()).max();
         [
             usage!(PODS_MAX, used: pods.len()),
-            usage!(POD_CONTAINERS_MAX, used: largest.unwrap_or(0)),
+            // A full pod is normal.
+            usage!(POD_CONTAINERS_MAX, used: largest.unwrap_or(0)).ring(),
         ]
     }
 }

@@ -1,6 +1,6 @@
 //! The connections of a program, as the kernel and the program find them.
 //!
-//! Limits: `CONNECTIONS_MAX` at a time, with `WINDOW_BYTES` each way.
+//! Limits: `CONNECTIONS_MAX` clients and `PLACES` connections at a time, with `WINDOW_BYTES` each way.
 
 use super::errno::Errno;
 use crate::base::fixed::Queue;
