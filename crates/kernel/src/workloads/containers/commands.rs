@@ -3,10 +3,11 @@
 use super::Containers;
 use super::image_commands::{self, LIMIT, remembered, sweep};
 use super::images::{Image, parse_name, stem};
+use super::options::{CHANGEABLE, OPTIONS};
 use super::program::Program;
 use super::pull::Download;
 use super::registry::Reference;
-use super::settings::{CHANGEABLE, OPTIONS, Settings};
+use super::settings::Settings;
 use crate::base::digest::Hex;
 use crate::base::report::{Report, Value};
 use crate::base::subject::Subject;

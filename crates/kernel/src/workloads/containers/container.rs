@@ -365,7 +365,7 @@ impl Container {
             (State::Starting, _) => self.due.filter(|_| self.program.is_some()),
             (State::Running, _) => {
                 let deadlines = [
- self.next_slice(),
+                    self.next_slice(),
                     self.probes.next_deadline(),
                     self.outgoing.next_deadline(),
                     self.links.meter.held_until,

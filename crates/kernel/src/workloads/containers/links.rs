@@ -76,8 +76,17 @@ impl Links {
             {
                 is_news = true;
                 match connections.open(index) {
-                    Some(place) => { if let Ok(connection) = connections.get(place) { connection.ends = outside.streams.remote(stream).map(|it| (it.address, port)); }
-self.streams.push(Link { place, stream, port }); }
+                    Some(place) => {
+                        if let Ok(connection) = connections.get(place) {
+                            connection.ends =
+                                outside.streams.remote(stream).map(|it| (it.address, port));
+                        }
+                        self.streams.push(Link {
+                            place,
+                            stream,
+                            port,
+                        });
+                    }
                     None => outside.streams.release(stream),
                 }
             }

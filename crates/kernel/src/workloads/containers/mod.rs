@@ -22,6 +22,7 @@ mod memory;
 mod meter;
 #[cfg(target_os = "none")]
 mod native;
+mod options;
 mod outgoing;
 mod pipe;
 mod pods;
