@@ -32,6 +32,7 @@ const NOT_RUN: [(&str, &str); 15] = [
     ),
     ("cargo xtask bench net", MEASURES_ALONE),
     ("cargo xtask bench disk", MEASURES_ALONE),
+    ("cargo xtask bench containers", MEASURES_ALONE),
     ("cargo xtask bench raft", MEASURES_ALONE),
     ("cargo xtask bench bft", MEASURES_ALONE),
     ("cargo xtask doctor", "its verdict is about this machine"),

@@ -22,8 +22,8 @@ const POLICIES: [&str; 3] = ["always", "on-failure", "never"];
 const GREEDY_PORT: u16 = 8200;
 const LIMITS: &str = "--cpu 5% --memory 1M --volume large:/data --disk 1M --bandwidth 64K";
 /// Short times with and without the offender take turns, so that a busy host affects both alike.
-const WINDOW: Duration = Duration::from_millis(250);
-const WINDOWS: usize = 21;
+const WINDOW: Duration = Duration::from_millis(150);
+const WINDOWS: usize = 61;
 
 struct Server {
     image: String,

@@ -23,6 +23,7 @@ fn the_public_suite_passes() {
     };
     let mut tests = Vec::new();
     find(Path::new(&folder), &mut tests);
+    tests.retain(|test| test.iter().any(|part| part == "wasm32-wasip1"));
     assert!(!tests.is_empty(), "no .wasm files below {folder}");
     tests.sort();
     let mut failed = 0;

@@ -15,6 +15,24 @@ pub fn sha256(parts: &[&[u8]]) -> Digest {
     hasher.finalize().into()
 }
 
+/// Bytes with their digest, so that several checks need only one pass.
+#[derive(Clone, Copy)]
+pub struct Hashed<'a>(&'a [u8], Digest);
+
+impl<'a> Hashed<'a> {
+    pub fn new(bytes: &'a [u8]) -> Self {
+        Self(bytes, sha256(&[bytes]))
+    }
+
+    pub const fn bytes(&self) -> &'a [u8] {
+        self.0
+    }
+
+    pub const fn digest(&self) -> Digest {
+        self.1
+    }
+}
+
 /// Of parts that come one after the other.
 #[derive(Clone, Default)]
 pub struct Hasher(Sha256);

@@ -6,9 +6,9 @@
 //! Invariant: a program's memory begins as zeroes, and nothing is mapped between its end and the end of its area.
 
 use super::MemoryError;
-use super::address_space::{Protection, translate};
+use super::address_space::translate;
 use super::layout::PAGE_BYTES;
-use super::programs::{forget_translations, provide, release, reserve, withdraw};
+use super::programs::{extend, forget_translations, release, reserve, withdraw};
 use crate::base::fixed::Vec;
 use crate::base::sync::IrqLock;
 use alloc::boxed::Box;
@@ -62,7 +62,7 @@ impl Lease {
         };
         let mut lease = Self(area, spares);
         lease.resize(bytes)?;
-        // Another core may have mapped it since this one's slice began.
+        // Another core may have changed these addresses since this one's slice began.
         forget_translations();
         if is_cleared {
             lease.clear(area.mapped.min(bytes));
@@ -83,7 +83,7 @@ impl Lease {
         if bytes < mapped {
             withdraw(start + bytes..start + mapped);
         } else if bytes > mapped {
-            provide(start + mapped, bytes - mapped, Protection::Write)
+            extend(start + mapped, bytes - mapped)
                 .inspect_err(|_| withdraw(start + mapped..start + bytes))?;
         }
         self.0.mapped = bytes;

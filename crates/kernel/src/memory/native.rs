@@ -6,7 +6,7 @@
 use super::address_space::Protection;
 use super::instances::Creator;
 use super::programs::{provide, release, reserve};
-use crate::base::digest::{Digest, sha256};
+use crate::base::digest::{Digest, Hashed};
 use alloc::sync::Arc;
 use core::ptr::null_mut;
 use raw_cpuid::CpuId;
@@ -50,12 +50,12 @@ fn has_feature(name: &str) -> Option<bool> {
 }
 
 /// Loads code that has this digest, which must be that of a trusted compiler's output.
-pub fn load(engine: &Engine, code: &[u8], trusted: &Digest) -> Result<Module, Error> {
-    if sha256(&[code]) != *trusted {
+pub fn load(engine: &Engine, code: Hashed<'_>, trusted: &Digest) -> Result<Module, Error> {
+    if code.digest() != *trusted {
         return Err(Error::msg("the code is not the one that is trusted"));
     }
     // SAFETY: a compiler that is trusted has made it, and it has not changed since.
-    unsafe { Module::deserialize(engine, code) }
+    unsafe { Module::deserialize(engine, code.bytes()) }
 }
 
 const WRITABLE: u32 = 2;

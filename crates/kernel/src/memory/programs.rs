@@ -18,10 +18,13 @@ use crate::limits::{CORES_MAX, PROGRAM_AREAS_MAX};
 use core::ops::Range;
 use core::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use spin::Once;
+use x86_64::VirtAddr;
 use x86_64::instructions::{interrupts, tlb};
 
 /// Pages that are mapped while everybody else waits for the memory's lock.
 const PAGES_A_TURN: u64 = 64;
+/// Up to that, forgetting single pages is cheaper than forgetting all.
+const FEW_BYTES: u64 = 32 * PAGE_BYTES;
 
 /// Where each area begins, and its bytes; sorted. Between two of them is a page at least that is never mapped.
 struct Areas {
@@ -75,6 +78,17 @@ pub(super) fn reserve(bytes: u64) -> Result<u64, MemoryError> {
 
 /// Gives pages of an area this protection; those without memory get some, all zeroes.
 pub(super) fn provide(start: u64, bytes: u64, protection: Protection) -> Result<(), MemoryError> {
+    let provided = map(start, bytes, protection);
+    on_changed(start..start.saturating_add(bytes));
+    provided
+}
+
+/// Gives memory to pages that have none. Processors do not remember missing pages, so this is no change.
+pub(super) fn extend(start: u64, bytes: u64) -> Result<(), MemoryError> {
+    map(start, bytes, Protection::Write)
+}
+
+fn map(start: u64, bytes: u64, protection: Protection) -> Result<(), MemoryError> {
     if !AREAS.with(|areas| areas.contains(start, bytes)) {
         return Err(MemoryError::NotMapped(start));
     }
@@ -88,7 +102,6 @@ pub(super) fn provide(start: u64, bytes: u64, protection: Protection) -> Result<
         });
         provided.unwrap_or(Err(MemoryError::NoUsableMemory))?;
     }
-    on_changed();
     Ok(())
 }
 
@@ -122,12 +135,24 @@ pub(super) fn withdraw(pages: Range<u64>) {
             }
         });
     }
-    on_changed();
+    on_changed(pages);
 }
 
-fn on_changed() {
-    CHANGES.fetch_add(1, SeqCst);
-    forget_translations();
+/// A core that knows all other changes need only forget these pages.
+fn on_changed(pages: Range<u64>) {
+    interrupts::without_interrupts(|| {
+        let before = CHANGES.fetch_add(1, SeqCst);
+        if swap_seen(before + 1) == Some(before) && pages.end - pages.start <= FEW_BYTES {
+            let pages = pages.step_by(PAGE_BYTES as usize);
+            pages.for_each(|page| tlb::flush(VirtAddr::new_truncate(page)));
+        } else {
+            tlb::flush_all();
+        }
+    });
+}
+
+fn swap_seen(changes: u64) -> Option<u64> {
+    Some(CHANGES_SEEN[CORE_INDEX.get()?()].swap(changes, SeqCst))
 }
 
 /// Tells cores apart from now on; until then, translations are forgotten every time.
@@ -140,8 +165,7 @@ pub fn forget_translations() {
     // The thread must stay on its core meanwhile.
     interrupts::without_interrupts(|| {
         let changes = CHANGES.load(SeqCst);
-        let seen = CORE_INDEX.get().map(|index| &CHANGES_SEEN[index()]);
-        if seen.is_none_or(|seen| seen.swap(changes, SeqCst) != changes) {
+        if swap_seen(changes) != Some(changes) {
             tlb::flush_all();
         }
     });

@@ -69,9 +69,11 @@ fn start_worker(core: Option<usize>) -> Result<(), SpawnError> {
 
 pub fn start(job: Job) -> Result<(), Full> {
     let idle: Vec<ThreadId, WORKERS_MAX> = JOBS.with(|jobs| {
+        let is_long = job.order.is_long;
+        let takes = |worker: &&Worker| worker.job.is_none() && worker.core.is_none() == is_long;
         jobs.queue.push(job)?;
         let mut idle = Vec::new();
-        for worker in jobs.workers.iter().filter(|worker| worker.job.is_none()) {
+        for worker in jobs.workers.iter().filter(takes) {
             idle.push(worker.thread)?;
         }
         Ok(idle)

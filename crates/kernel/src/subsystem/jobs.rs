@@ -44,6 +44,11 @@ impl Jobs {
         self.orders.len() < JOBS_MAX
     }
 
+    /// How many wait or run.
+    pub fn pending(&self) -> usize {
+        self.orders.len()
+    }
+
     pub fn usage(&self) -> Usage {
         usage!(
             JOBS_MAX, used: self.orders.len(), high_water: self.high_water, refused: self.refused

@@ -7,7 +7,6 @@ use std::cell::{Cell, RefCell};
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::rc::Rc;
-use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
@@ -23,10 +22,8 @@ use node::{Node, Runtime};
 const FIRST_PORT: u16 = 20_000;
 const MANY: u16 = 128;
 /// A run's cold start is the median of so many.
-const STARTS: usize = 9;
+const STARTS: usize = 5;
 const ANSWER_WITHIN: Duration = Duration::from_secs(120);
-/// Between two attempts to connect. Each one costs the guest some time.
-const AGAIN: Duration = Duration::from_millis(1);
 const PAGE: &[u8] = b"\r\n\r\nhello from /first\n";
 
 /// A runtime in its guest.
@@ -65,12 +62,18 @@ pub fn bench() -> anyhow::Result<Bench> {
     });
     let mut comparisons = Vec::new();
     let mut add = |conditions: &str, measure: Measure, unit, promise, others: &[&Rc<System>]| {
+        // RayOS is measured once in a run, and shown beside each peer.
+        let latest = Rc::new(Cell::new(None));
         let others = others.iter().map(|peer| (*peer, Promise::Nothing));
         for (peer, promise) in [(&wasmtime, promise)].into_iter().chain(others) {
             comparisons.push(Comparison {
                 conditions: conditions.to_string(),
-                ours: contender(rayos.clone(), measure),
-                peer: contender(peer.clone(), measure),
+                ours: contender(
+                    rayos.clone(),
+                    Rc::ptr_eq(peer, &wasmtime).then_some(measure),
+                    latest.clone(),
+                ),
+                peer: contender(peer.clone(), Some(measure), Rc::default()),
                 unit,
                 promise,
             });
@@ -128,17 +131,26 @@ pub fn bench() -> anyhow::Result<Bench> {
     })
 }
 
-fn contender(system: Rc<System>, measure: Measure) -> Contender {
+/// Without a `measure` of its own, it shows the `latest` value of another one.
+fn contender(
+    system: Rc<System>,
+    measure: Option<Measure>,
+    latest: Rc<Cell<Option<f64>>>,
+) -> Contender {
     Contender {
         name: system.name.to_string(),
         measure: Box::new(move || {
             let (node, namespace) = &mut *system.place.borrow_mut();
-            node.guest.resume()?;
-            let value = measure(&system, node, namespace);
-            node.stop_servers()?;
-            node.guest.pause()?;
+            if let Some(measure) = measure {
+                latest.set(None);
+                node.guest.resume()?;
+                let value = measure(&system, node, namespace);
+                node.stop_servers()?;
+                node.guest.pause()?;
+                latest.set(Some(value?));
+            }
             Ok(Sample {
-                value: value?,
+                value: latest.get().context("the run failed")?,
                 command_line: node.guest.command_line().to_string(),
             })
         }),
@@ -148,7 +160,7 @@ fn contender(system: Rc<System>, measure: Measure) -> Contender {
 fn cold_start(system: &System, node: &mut Node, namespace: &Namespace) -> anyhow::Result<f64> {
     let mut times = [0.0; STARTS];
     for time in &mut times {
-        *time = start(system, node, namespace, FIRST_PORT)?;
+        *time = start(system, node, namespace)?;
         node.stop_servers()?;
     }
     times.sort_by(f64::total_cmp);
@@ -156,7 +168,7 @@ fn cold_start(system: &System, node: &mut Node, namespace: &Namespace) -> anyhow
 }
 
 fn requests(system: &System, node: &mut Node, namespace: &Namespace) -> anyhow::Result<f64> {
-    start(system, node, namespace, FIRST_PORT)?;
+    start(system, node, namespace)?;
     Ok(ask_pages(namespace, GUEST, FIRST_PORT)?.per_second)
 }
 
@@ -179,34 +191,17 @@ fn bytes_each(system: &System, _: &mut Node, _: &Namespace) -> anyhow::Result<f6
     system.bytes_each.get().context("the servers did not start")
 }
 
-/// Seconds from the command to the first answer, which may come before the command has ended.
-fn start(
-    system: &System,
-    node: &mut Node,
-    namespace: &Namespace,
-    port: u16,
-) -> anyhow::Result<f64> {
-    thread::scope(|scope| {
-        let client = scope.spawn(|| namespace.within(|| first_answer(port)));
-        let begun = Instant::now();
-        node.start_server(system.runtime, port)?;
-        let answered = client.join().ok().context("the client broke")???;
-        Ok((answered - begun).as_secs_f64())
-    })
+/// Seconds from the command to the first answer.
+fn start(system: &System, node: &mut Node, namespace: &Namespace) -> anyhow::Result<f64> {
+    let begun = Instant::now();
+    node.start_server(system.runtime, FIRST_PORT)?;
+    let answered = namespace.within(|| first_answer(FIRST_PORT))??;
+    Ok((answered - begun).as_secs_f64())
 }
 
-/// Connects until the port is open, and says when the page had come.
+/// Says when the page had come.
 fn first_answer(port: u16) -> anyhow::Result<Instant> {
-    let begun = Instant::now();
-    let mut stream = loop {
-        // A closed port is silent on RayOS, and refuses on Linux; both are asked equally often.
-        let (attempt, pause) = (Instant::now(), AGAIN.max(begun.elapsed() / 20));
-        match TcpStream::connect_timeout(&(GUEST, port).into(), pause) {
-            Ok(stream) => break stream,
-            Err(error) => ensure!(begun.elapsed() < ANSWER_WITHIN, "port {port}: {error}"),
-        }
-        thread::sleep(pause.saturating_sub(attempt.elapsed()));
-    };
+    let mut stream = TcpStream::connect_timeout(&(GUEST, port).into(), ANSWER_WITHIN)?;
     stream.set_read_timeout(Some(ANSWER_WITHIN))?;
     stream.write_all(b"GET /first HTTP/1.1\r\nHost: guest\r\n\r\n")?;
     let (mut answer, mut piece) = (Vec::new(), [0; 1024]);

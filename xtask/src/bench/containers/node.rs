@@ -21,13 +21,14 @@ const MEMORY_MIB: u32 = 1024;
 const DISK_MIB: usize = 128;
 const TOKEN: &str = "benchmark-of-containers";
 /// The seeds of a performance run, and its iterations.
-const COREMARK_ARGUMENTS: &str = "0 0 0x66 4000";
+const COREMARK_ARGUMENTS: &str = "0 0 0x66 3000";
 /// What CoreMark computes from those seeds.
 const COREMARK_SUMS: [&str; 3] = ["0xe714", "0x1fd7", "0x8e3a"];
 
 /// Linux compiles the modules for its own processor, and then does what it is told.
 const SHELL: &str = r#"/bin/busybox --install -s /bin
 stty -echo
+mkfifo /ready
 for module in /*.wasm; do wasmtime compile $module $module.code; done
 [ -f /coremark.wasm ] && EPOCHS=1 wasmtime compile /coremark.wasm /epochs.code
 echo 'services run'
@@ -113,13 +114,14 @@ impl Node {
         }
     }
 
+    /// Returns when the port is open.
     pub fn start_server(&mut self, runtime: Runtime, port: u16) -> anyhow::Result<()> {
         self.tell(&match runtime {
             Runtime::RayOs => format!(
                 "containers run handler --name s{port} --port {port} --handler cgi --memory 1M"
             ),
-            Runtime::Native => format!("native {port} &"),
-            _ => format!("wasmtime serve /handler.wasm.code {port} &"),
+            Runtime::Native => format!("native {port} >/ready & read said </ready"),
+            _ => format!("wasmtime serve /handler.wasm.code {port} >/ready & read said </ready"),
         })?;
         self.ports.push(port);
         Ok(())

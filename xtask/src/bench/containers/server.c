@@ -31,6 +31,7 @@ int serve(int port) {
     setsockopt(listener, SOL_SOCKET, SO_REUSEADDR, &on, sizeof on);
     setsockopt(listener, IPPROTO_TCP, TCP_NODELAY, &on, sizeof on);
     if (bind(listener, (struct sockaddr *)&address, sizeof address) || listen(listener, 128)) return 1;
+    dprintf(1, "listening\n");
     epoll_ctl(poller, EPOLL_CTL_ADD, listener, &(struct epoll_event){EPOLLIN, {.fd = listener}});
     for (struct epoll_event events[64];;) {
         for (int left = epoll_wait(poller, events, 64, -1); left > 0; left--) {

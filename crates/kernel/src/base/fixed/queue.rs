@@ -87,6 +87,9 @@ impl<const N: usize> Queue<u8, N> {
     }
 
     pub fn skip(&mut self, count: usize) {
+        if count >= self.len() {
+            return self.clear();
+        }
         for _ in 0..count {
             self.items.pop_front();
         }

@@ -5,7 +5,7 @@
 
 use super::native::Program;
 use super::program::{Code, Trouble, Turn};
-use crate::base::digest::{Digest, sha256};
+use crate::base::digest::Digest;
 use crate::base::time::Instant;
 use crate::base::wall_clock::WallClock;
 use crate::workloads::wasi::{Content, NodeId, Start, World};
@@ -31,12 +31,12 @@ pub fn provide(code: &[u8], trusted: &Digest) -> Result<(), Trouble> {
     compiler.map(|_| ())
 }
 
-/// The code of a module, and its digest; `None` without a compiler.
-pub fn compile(module: &[u8]) -> Option<Result<(Vec<u8>, Digest), Trouble>> {
+/// The code of a module; `None` without a compiler.
+pub fn compile(module: &[u8]) -> Option<Result<Vec<u8>, Trouble>> {
     Some(run(COMPILER.get()?, module))
 }
 
-fn run(compiler: &Program, module: &[u8]) -> Result<(Vec<u8>, Digest), Trouble> {
+fn run(compiler: &Program, module: &[u8]) -> Result<Vec<u8>, Trouble> {
     let arguments = ["compiler", MODULE_NAME, CODE_NAME].map(String::from);
     let mut world = World::new(Start {
         arguments: arguments.into(),
@@ -78,11 +78,7 @@ fn run(compiler: &Program, module: &[u8]) -> Result<(Vec<u8>, Digest), Trouble> 
         .and_then(|entries| entries.get(CODE_NAME).copied());
     let node = id.and_then(|id| files.node_mut(id).ok());
     match node.map(|node| &mut node.content) {
-        Some(Content::File(code)) => {
-            let code = core::mem::take(code);
-            let digest = sha256(&[&code]);
-            Ok((code, digest))
-        }
+        Some(Content::File(code)) => Ok(core::mem::take(code)),
         _ => Err("the compiler produced no code".into()),
     }
 }

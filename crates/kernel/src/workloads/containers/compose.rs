@@ -10,7 +10,7 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 const KNOWN: &str = "image, command, ports, expose, connect, environment, volumes, secrets, pod, tenant, restart, \
-    mem_limit, cpus, disk_limit, bandwidth, healthcheck, startupProbe, livenessProbe and readinessProbe";
+    handler, mem_limit, cpus, disk_limit, bandwidth, healthcheck, startupProbe, livenessProbe and readinessProbe";
 
 #[derive(Default)]
 struct Service {
@@ -200,7 +200,7 @@ impl Service {
                 };
                 return self.add("--restart", policy.into());
             }
-            ("x-handler", []) => "--handler",
+            ("handler", []) => "--handler",
             ("ports", []) => "--port",
             ("environment", []) => "--env",
             ("volumes", []) => "--volume",

@@ -3,7 +3,7 @@
 use super::file_work::FileWork;
 use super::images::path_of;
 use super::program::{Program, Trouble};
-use crate::base::digest::{Digest, sha256};
+use crate::base::digest::{Digest, Hashed};
 use crate::base::job::Order;
 use crate::base::time::{Duration, Instant};
 use crate::storage::Storage;
@@ -66,8 +66,9 @@ impl Loader {
             };
             let digest = self.digest;
             let checked = around.start_job(Order::long(CHECK), move || {
-                match sha256(&[&bytes]) == digest {
-                    true => Program::new(&bytes),
+                let file = Hashed::new(&bytes);
+                match file.digest() == digest {
+                    true => Program::of(file),
                     false => Err("the image is damaged on the disk; pull it again".into()),
                 }
             });

@@ -126,6 +126,8 @@ pub struct Containers {
     high_water: usize,
     /// Who is the first to run in this tick.
     turn: usize,
+    /// Slices are short until then.
+    crowded_until: Instant,
     /// Refused because there were `CONTAINERS_MAX`.
     too_many: u64,
     ports: ServicePorts,
@@ -148,6 +150,7 @@ impl Containers {
             memory: Memory::default(),
             high_water: 0,
             turn: 0,
+            crowded_until: Instant::ZERO,
             too_many: 0,
             ports: ServicePorts::default(),
             memory_bytes: [

@@ -7,7 +7,7 @@ use super::compiler;
 use super::program::{Code, Running, TABLE_ELEMENTS_MAX, TABLES_MAX, Trouble, Turn, ask, check};
 use super::{sections, slices};
 use crate::arch::core_local;
-use crate::base::digest::{Digest, Hex, sha256};
+use crate::base::digest::{Digest, Hashed, Hex};
 use crate::memory::free_bytes;
 use crate::memory::native::{engine, load};
 use crate::memory::programs::{forget_translations, set_core_index};
@@ -38,15 +38,16 @@ const PAGE_BYTES: u64 = 64 << 10;
 const MAGIC: &[u8] = b"\x7fELF";
 
 static TRUSTED: Once<Vec<Digest>> = Once::new();
-static ENGINE: Once<Engine> = Once::new();
-static COMPILER_ENGINE: Once<Engine> = Once::new();
+/// Each has an engine of its own.
+static LINKER: Once<Linker<Inside>> = Once::new();
+static COMPILER_LINKER: Once<Linker<Inside>> = Once::new();
 
 /// Lets the time go on that the slices of programs are measured by.
 pub fn tick() {
-    let engines = [&ENGINE, &COMPILER_ENGINE].into_iter();
-    engines
+    let linkers = [&LINKER, &COMPILER_LINKER].into_iter();
+    linkers
         .filter_map(Once::get)
-        .for_each(Engine::increment_epoch);
+        .for_each(|linker| linker.engine().increment_epoch());
 }
 
 /// Lets compiled programs with these digests run.
@@ -90,31 +91,33 @@ struct Inside {
 
 impl Program {
     /// Of a module, or of code that is trusted; `None` for a module without a compiler.
-    pub fn new(bytes: &[u8]) -> Option<Result<Self, Trouble>> {
-        let code = match sections::check(bytes) {
-            _ if bytes.starts_with(MAGIC) => trusted(bytes),
-            Ok(()) => compiler::compile(bytes)?,
+    pub fn new(file: Hashed<'_>) -> Option<Result<Self, Trouble>> {
+        Some(match sections::check(file.bytes()) {
+            _ if file.bytes().starts_with(MAGIC) => trusted(file).and_then(Self::of_trusted),
+            Ok(()) => compiler::compile(file.bytes())?
+                .and_then(|code| Self::of_trusted(Hashed::new(&code))),
             Err(trouble) => Err(trouble),
-        };
-        Some(code.and_then(|(code, digest)| {
-            slices::start().map_err(|error| error.to_string())?;
-            let engine = ENGINE.try_call_once(|| engine(STACK_BYTES));
-            let program = engine.and_then(|engine| Self::load(engine, &code, &digest));
-            program.map_err(|error| error.to_string())
-        }))
+        })
+    }
+
+    fn of_trusted(code: Hashed<'_>) -> Result<Self, Trouble> {
+        slices::start().map_err(|error| error.to_string())?;
+        let linker = LINKER.try_call_once(|| linker(&engine(STACK_BYTES)?));
+        let program = linker.and_then(|linker| Self::load(linker, code, &code.digest()));
+        program.map_err(|error| error.to_string())
     }
 
     /// The compiler itself.
     pub fn of_compiler(code: &[u8], digest: &Digest) -> Result<Self, Trouble> {
-        let engine = COMPILER_ENGINE.try_call_once(|| engine(COMPILER_STACK_BYTES));
-        let program = engine.and_then(|engine| Self::load(engine, code, digest));
+        let linker = COMPILER_LINKER.try_call_once(|| linker(&engine(COMPILER_STACK_BYTES)?));
+        let program = linker.and_then(|linker| Self::load(linker, Hashed::new(code), digest));
         program.map_err(|error| error.to_string())
     }
 
-    fn load(engine: &Engine, code: &[u8], digest: &Digest) -> wasmtime::Result<Self> {
+    fn load(linker: &Linker<Inside>, code: Hashed<'_>, digest: &Digest) -> wasmtime::Result<Self> {
         set_core_index(core_local::index);
         forget_translations();
-        let module = load(engine, code, digest)?;
+        let module = load(linker.engine(), code, digest)?;
         check(
             module
                 .imports()
@@ -130,17 +133,17 @@ impl Program {
         let memory = module.get_export("memory");
         let pages = memory.and_then(|it| Some(it.memory()?.minimum()));
         Ok(Self {
-            ready: linker(engine)?.instantiate_pre(&module)?,
+            ready: linker.instantiate_pre(&module)?,
             digest: *digest,
             memory_bytes: (pages.unwrap_or(0) * PAGE_BYTES) as usize,
         })
     }
 }
 
-fn trusted(code: &[u8]) -> Result<(Vec<u8>, Digest), Trouble> {
-    let digest = sha256(&[code]);
+fn trusted(code: Hashed<'_>) -> Result<Hashed<'_>, Trouble> {
+    let digest = code.digest();
     match TRUSTED.get().is_some_and(|all| all.contains(&digest)) {
-        true => Ok((code.into(), digest)),
+        true => Ok(code),
         false => Err(format!(
             "compiled programs run only if the node was booted with native={}",
             Hex(&digest)

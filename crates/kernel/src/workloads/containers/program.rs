@@ -8,16 +8,18 @@ use super::interpreted;
 pub use super::interpreted::engine as interpreter;
 #[cfg(target_os = "none")]
 use super::native;
-use crate::base::digest::Digest;
 #[cfg(not(target_os = "none"))]
 use crate::base::digest::Hex;
-use crate::base::time::Instant;
+use crate::base::digest::{Digest, Hashed};
+use crate::base::time::{Duration, Instant};
 use crate::workloads::wasi::{Arguments, Function, Guest, IMPORTS, MODULE, Stop, World};
 use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::String;
 use alloc::sync::Arc;
 
+/// About what a slice takes.
+pub(super) const SLICE: Duration = Duration::from_millis(2);
 /// Of each of a program's tables.
 pub(super) const TABLE_ELEMENTS_MAX: usize = 100_000;
 /// Compilers make one, for pointers to functions.
@@ -75,9 +77,15 @@ impl Program {
 
     /// Compiles it if this node has the compiler, which takes a while.
     pub fn new(bytes: &[u8]) -> Result<Self, Trouble> {
+        Self::of(Hashed::new(bytes))
+    }
+
+    /// The same for a caller that needs the digest, too.
+    pub fn of(file: Hashed<'_>) -> Result<Self, Trouble> {
+        let bytes = file.bytes();
         let interpret = || Ok(Self(Arc::new(interpreted::Program::new(bytes)?)));
         #[cfg(target_os = "none")]
-        match native::Program::new(bytes) {
+        match native::Program::new(file) {
             Some(Ok(program)) => return Ok(Self(Arc::new(program))),
             // A program that is too large for the compiler can still run.
             Some(Err(trouble)) => return interpret().map_err(|_: Trouble| trouble),
@@ -158,6 +166,22 @@ pub fn trust(digests: &[Digest]) {
 pub(super) fn end_slices() {
     #[cfg(target_os = "none")]
     super::slices::end_all();
+}
+
+/// Says whether one program has the workers to itself.
+pub(super) fn set_alone(is_alone: bool) {
+    #[cfg(target_os = "none")]
+    super::slices::set_alone(is_alone);
+    #[cfg(not(target_os = "none"))]
+    let _ = is_alone;
+}
+
+/// How long a slice is at the moment.
+pub(super) fn slice() -> Duration {
+    #[cfg(target_os = "none")]
+    return super::slices::length();
+    #[cfg(not(target_os = "none"))]
+    SLICE
 }
 
 /// Has the compiler make machine code of the programs that are checked from now on, if it is the trusted one.

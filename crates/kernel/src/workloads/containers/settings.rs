@@ -104,6 +104,11 @@ impl Settings {
             restart: Restart::Never,
         };
         settings.change(words, OPTIONS)?;
+        if !settings.secrets.is_empty() && settings.volumes.iter().any(|it| it.1 == "/") {
+            return Err(Failure::malformed(format_args!(
+                "a volume at / would hide the secrets"
+            )));
+        }
         if settings.is_handler && settings.listeners().next().is_none() {
             return Err(Failure::malformed(format_args!("--handler needs a --port")));
         }

@@ -1,17 +1,20 @@
 //! The time by which slices of compiled programs end, while any of them runs.
 
 use super::native;
+use super::program::SLICE;
 use crate::arch::clock;
 use crate::base::time::Duration;
 use crate::limits::STACK_BYTES;
-use crate::sched::{PRIORITY_HIGH, Spawn, SpawnError, ThreadId, park, sleep_until, spawn, unpark};
+use crate::sched::{PRIORITY_HIGH, Spawn, SpawnError, ThreadId, park, park_until, spawn, unpark};
 use core::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use spin::Once;
 
-const TICK: Duration = Duration::from_millis(2);
+/// Each end of a slice costs a tick of the control loop, so a program that is alone gets longer ones.
+const SLICE_ALONE: Duration = Duration::from_millis(32);
 
 static RUNNING: AtomicUsize = AtomicUsize::new(0);
 static IS_TICKING: AtomicBool = AtomicBool::new(false);
+static IS_ALONE: AtomicBool = AtomicBool::new(false);
 static THREAD: Once<ThreadId> = Once::new();
 
 /// Starts the thread that ticks.
@@ -43,6 +46,25 @@ pub fn end() {
     RUNNING.fetch_sub(1, SeqCst);
 }
 
+/// The least that a slice may take.
+pub fn length() -> Duration {
+    if IS_ALONE.load(SeqCst) {
+        SLICE_ALONE
+    } else {
+        SLICE
+    }
+}
+
+/// A long slice that is under way is cut short when somebody else wants a core.
+pub fn set_alone(is_alone: bool) {
+    if IS_ALONE.swap(is_alone, SeqCst)
+        && !is_alone
+        && let Some(thread) = THREAD.get()
+    {
+        unpark(*thread);
+    }
+}
+
 /// Ends the slices that run.
 pub fn end_all() {
     if RUNNING.load(SeqCst) > 0 {
@@ -53,7 +75,7 @@ pub fn end_all() {
 fn run(_: usize) {
     loop {
         while RUNNING.load(SeqCst) > 0 {
-            sleep_until(clock::now() + TICK);
+            park_until(clock::now() + length());
             native::tick();
         }
         IS_TICKING.store(false, SeqCst);

@@ -3,7 +3,7 @@
 use super::container::{Body, Container, Slice, State};
 use super::links::Outside;
 use super::loader::Loader;
-use super::program::{Instance, Program, Trouble, end_slices};
+use super::program::{Instance, Program, SLICE, Trouble, end_slices, set_alone};
 use super::rights::disk_bytes_max;
 use super::secrets::Secrets;
 use super::{CONTAINERS_MAX, Containers};
@@ -27,8 +27,8 @@ use alloc::vec::Vec;
 
 /// What a program can keep in files, beside its memory.
 const FILE_BYTES: usize = 1 << 20;
-/// About what a slice takes.
-const SLICE: Duration = Duration::from_millis(2);
+/// Slices stay short for so long after two jobs have wanted a core at once.
+const CROWDED: Duration = Duration::from_millis(100);
 /// When it is tried again to find a core.
 const CORE_AGAIN: Duration = Duration::from_millis(1);
 /// How long a connection may wait for its first byte.
@@ -362,6 +362,20 @@ impl Subsystem for Containers {
         self.start_slices(around);
         self.tell(around);
         self.collect_probes();
+    }
+
+    /// By now, all jobs of this tick are ordered.
+    fn send(&mut self, around: &mut Around) {
+        if self.all.is_empty() {
+            return;
+        }
+        let needs_short = |it: &Container| {
+            it.lacks_volume || (it.settings.cpu_percent < 100 && matches!(it.body, Body::Away(_)))
+        };
+        if around.jobs.pending() > 1 || self.all.iter().any(needs_short) {
+            self.crowded_until = around.now() + CROWDED;
+        }
+        set_alone(around.now() >= self.crowded_until);
     }
 
     fn next_deadline(&self, around: &Around) -> Option<Instant> {

@@ -9,7 +9,7 @@ mod cgi;
 mod client;
 
 use self::client::Client;
-use super::program::{Running, Turn};
+use super::program::{Running, Turn, slice};
 use crate::base::time::{Duration, Instant};
 use crate::net::http::{DateLine, Problem, Status};
 use crate::workloads::wasi::{Descriptors, World};
@@ -19,8 +19,6 @@ use alloc::format;
 use alloc::vec::Vec;
 
 const RUN_TIME_MAX: Duration = Duration::from_secs(10);
-/// No further request is started in a slice that has taken so long.
-const SLICE: Duration = Duration::from_millis(2);
 /// Beyond that, requests are refused until clients have taken their responses.
 const BUFFERED_BYTES_MAX: usize = 2 << 20;
 
@@ -187,7 +185,7 @@ impl Handler {
             let Some((_, until)) = self.current else {
                 return self.waits(None);
             };
-            if now.since(begun) >= SLICE {
+            if now.since(begun) >= slice() {
                 return Turn::Spent;
             }
             if let Some(turn) = self.run_request(now, until) {
