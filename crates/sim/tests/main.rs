@@ -31,6 +31,7 @@ mod tcp_peer;
 mod tenants;
 mod terminal;
 mod time;
+mod tls;
 mod tpm;
 mod wasi;
 mod worlds;

@@ -22,6 +22,7 @@ use crate::net::network::Network;
 use crate::net::packet::Endpoint;
 use crate::net::stream::{ServicePorts, Streams};
 use crate::net::tcp::Audience;
+use crate::net::tls::TlsPort;
 use crate::net::udp::UdpSocket;
 use crate::subsystem::{Around, Failure};
 use alloc::vec::Vec;
@@ -107,13 +108,17 @@ impl Balancers {
             self.refused += 1;
             return Err("too many load balancers: 8 are possible; delete one".into());
         }
+        settings.check_tls()?;
         let socket = settings
             .is_udp
             .then(|| network.open_datagrams(port))
             .transpose();
         let socket = socket.map_err(|why| Failure::new(format_args!("{why}")))?;
         if socket.is_none() {
-            let opened = network.open_port(&mut self.ports, port, BACKLOG);
+            let opened = match settings.terminates_tls {
+                true => network.open_tls(port, TlsPort::Alone(settings.alpn)),
+                false => network.open_port(&mut self.ports, port, BACKLOG),
+            };
             opened.map_err(|why| Failure::new(format_args!("port {port}: {why}")))?;
         }
         self.numbers += 1;

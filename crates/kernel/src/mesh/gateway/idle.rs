@@ -6,6 +6,7 @@ use super::IDLE_CONNECTIONS_MAX;
 use crate::base::time::{Duration, Instant};
 use crate::mesh::backend::Number;
 use crate::net::stream::{StreamId, StreamState, Streams};
+use crate::net::tls::Protection;
 use alloc::vec::Vec;
 
 /// Servers close idle connections themselves, few of them earlier than that.
@@ -25,11 +26,19 @@ impl Idle {
         self.0.push((key, stream, now));
     }
 
-    /// One that is still good, as far as can be seen.
-    pub fn take(&mut self, key: Key, streams: &mut dyn Streams) -> Option<StreamId> {
+    /// One that is still good, as far as can be seen, and protected as the service asks by now.
+    pub fn take(
+        &mut self,
+        key: Key,
+        protection: &Protection,
+        streams: &mut dyn Streams,
+    ) -> Option<StreamId> {
         while let Some(place) = self.0.iter().rposition(|(other, ..)| *other == key) {
             let (_, stream, _) = self.0.remove(place);
-            if streams.state(stream) == StreamState::Open && streams.readable(stream).is_empty() {
+            if streams.state(stream) == StreamState::Open
+                && streams.readable(stream).is_empty()
+                && streams.has_protection(stream, protection)
+            {
                 return Some(stream);
             }
             close(stream, streams);

@@ -37,6 +37,7 @@ pub struct Request<'a> {
     pub keeps_alive: bool,
     /// It wants another protocol, such as WebSocket.
     pub upgrades: bool,
+    is_https: bool,
     /// Bytes of the head.
     pub length: usize,
 }
@@ -82,7 +83,7 @@ impl Fields {
     /// `None` without any sign of a body.
     fn body(&self) -> Option<Body> {
         match self.is_chunked {
-            true => Some(Body::Chunks(Chunked::new())),
+            true => Some(Body::Chunks(Chunked::with_long_trailers())),
             false => self.length.map(Body::Length),
         }
     }
@@ -131,6 +132,7 @@ impl<'a> Request<'a> {
             is_version_1_1,
             keeps_alive: !fields.closes && (is_version_1_1 || fields.keeps_alive),
             upgrades: fields.upgrades,
+            is_https: false,
             length,
         }))
     }
@@ -156,6 +158,13 @@ impl<'a> Request<'a> {
         methods.contains(&self.method)
     }
 
+    /// It came over TLS, whatever its own headers say.
+    pub fn mark_as_https(&mut self) {
+        self.is_https = true;
+        self.headers
+            .retain(|it| !it.name.eq_ignore_ascii_case("x-forwarded-proto"));
+    }
+
     /// As the back end gets it, with the client's address.
     pub fn write(&self, client: IpAddr, out: &mut Vec<u8>) {
         let version = if self.is_version_1_1 { "1.1" } else { "1.0" };
@@ -166,6 +175,9 @@ impl<'a> Request<'a> {
             out.extend_from_slice(b"Connection: keep-alive\r\n");
         }
         write_headers(&self.headers, self.upgrades, out);
+        if self.is_https {
+            out.extend_from_slice(b"X-Forwarded-Proto: https\r\n");
+        }
         out.extend_from_slice(alloc::format!("X-Forwarded-For: {client}\r\n\r\n").as_bytes());
     }
 }

@@ -6,7 +6,7 @@ use crate::base::tenant::Tenant;
 use crate::base::time::{Duration, Instant};
 use crate::limits::TCP_LISTENERS_MAX;
 use crate::net::packet::Endpoint;
-use crate::net::tcp::{Audience, ListenerId, StateName, Tcp, TcpError};
+use crate::net::tcp::{Audience, ListenerId, Options, StateName, Tcp, TcpError};
 use core::net::IpAddr;
 
 /// The ports of the kernel's own services.
@@ -14,7 +14,7 @@ use core::net::IpAddr;
 pub struct ServicePorts {
     listeners: Map<u16, ListenerId, TCP_LISTENERS_MAX>,
     /// Who hears of connections that come to these ports, or begin here.
-    audience: Audience,
+    pub audience: Audience,
 }
 
 impl ServicePorts {
@@ -41,6 +41,10 @@ impl ServicePorts {
     ) -> Result<(), TcpError> {
         let listener = tcp.listen_for_requests(Tenant::KERNEL, None, port, patience)?;
         self.keep(port, listener)
+    }
+
+    pub fn is_open(&self, port: u16) -> bool {
+        self.listeners.get(&port).is_some()
     }
 
     fn keep(&mut self, port: u16, listener: ListenerId) -> Result<(), TcpError> {
@@ -95,6 +99,14 @@ impl Streams for TcpStreams<'_> {
             })?;
         tcp.set_audience(id, self.ports.audience);
         Ok(id)
+    }
+
+    fn set_no_delay(&mut self, id: StreamId) {
+        let options = Options {
+            delays_short_segments: false,
+            ..Options::default()
+        };
+        self.tcp.set_options(id, options);
     }
 
     fn state(&self, id: StreamId) -> StreamState {
