@@ -16,7 +16,7 @@ pub const FILE_BYTES_MAX: usize = 64 << 10;
 pub type Deploy = Vec<(String, String)>;
 
 const KNOWN: &str = "image, command, ports, expose, connect, environment, volumes, secrets, pod, tenant, restart, \
-    mem_limit, cpus, disk_limit, bandwidth, healthcheck, startupProbe, livenessProbe and readinessProbe";
+    handler, mem_limit, cpus, disk_limit, bandwidth, healthcheck, startupProbe, livenessProbe and readinessProbe";
 
 #[derive(Default)]
 struct Service {
@@ -224,7 +224,7 @@ impl Service {
                 };
                 return self.add("--restart", policy.into());
             }
-            ("x-handler", []) => "--handler",
+            ("handler", []) => "--handler",
             ("ports", []) => "--port",
             ("environment", []) => "--env",
             ("volumes", []) => "--volume",
