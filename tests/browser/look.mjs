@@ -13,7 +13,7 @@ const FORMS = {
 };
 // Chromium is not to ask its makers for anything.
 const args = ["--disable-gpu", "--disable-quic", "--disable-background-networking", "--disable-component-update",
-  "--disable-sync"];
+  "--disable-sync", "--no-proxy-server"];
 
 const axe = readFileSync(createRequire(import.meta.url).resolve("axe-core/axe.min.js"), "utf8");
 const browser = await chromium.launch({ executablePath, args });
@@ -64,6 +64,34 @@ const COMMANDS = {
       await page.context().close();
     }
     if (found.length) throw new Error(found.join("; "));
+  },
+  // The text of a page elsewhere, and what a WebSocket at its path /socket answers.
+  async echo(url) {
+    const page = await browser.newPage();
+    await page.goto(url, WITHIN);
+    return page.evaluate(({ timeout }) => new Promise((resolve, reject) => {
+      const socket = new WebSocket(location.origin.replace("http", "ws") + "/socket");
+      socket.onopen = () => socket.send(document.body.innerText);
+      socket.onmessage = ({ data }) => resolve(data);
+      setTimeout(reject, timeout, new Error("no echo"));
+    }), WITHIN);
+  },
+  // Uses the terminal under the page's own security policy. The answer is how many reports came over WebSockets.
+  async terminal(token) {
+    const page = await browser.newPage();
+    let reports = 0;
+    page.on("websocket", (socket) => socket.on("framereceived", () => { reports += 1; }));
+    await page.addInitScript((token) => sessionStorage.setItem("token", token), token);
+    await page.goto(address + "/#/terminal", WITHIN);
+    // The first report is longer than a frame.
+    const steps = [["limits", "TERMINALS_MAX"], ["net ping 127.0.0.1 60", "interrupted"], ["echo again", "again"]];
+    for (const [line, text] of steps) {
+      await page.fill("#command", line, WITHIN);
+      await page.keyboard.press("Enter");
+      if (text === "interrupted") await page.keyboard.press("Control+c");
+      await page.locator("#answers li:first-child .card", { hasText: text }).waitFor(WITHIN);
+    }
+    return reports;
   },
   async problems() {
     return problems.splice(0).join("; ");

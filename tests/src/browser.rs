@@ -23,6 +23,10 @@ pub struct Browser {
 impl Browser {
     /// Opens the dashboard behind a port of this host.
     pub fn open(port: u16) -> anyhow::Result<Browser> {
+        Browser::open_at(&format!("http://127.0.0.1:{port}"))
+    }
+
+    pub fn open_at(url: &str) -> anyhow::Result<Browser> {
         let directory = install()?;
         let chromium = process::find_program("chromium").context("no Chromium")?;
         let node = process::find_program("node").context("no Node.js")?;
@@ -31,7 +35,7 @@ impl Browser {
         let mut child = process::dying_with_parent(&node)
             .arg(directory.join("look.mjs"))
             .arg(chromium)
-            .arg(format!("http://127.0.0.1:{port}"))
+            .arg(url)
             .arg(pictures)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
@@ -68,15 +72,20 @@ impl Drop for Browser {
 }
 
 /// The script with its packages, in a directory of the build: nothing is installed among the sources.
-fn install() -> anyhow::Result<PathBuf> {
+pub fn install() -> anyhow::Result<PathBuf> {
     let from = workspace::root().join("tests/browser");
     let to = workspace::target().join("browser");
     fs::create_dir_all(&to)?;
+    // Another test may be installing, or starting the script.
+    let directory = fs::File::open(&to)?;
+    directory.lock()?;
     let lock = fs::read(from.join("package-lock.json"))?;
     let is_installed = to.join("node_modules").is_dir()
         && fs::read(to.join("package-lock.json")).is_ok_and(|installed| installed == lock);
     for file in FILES {
-        fs::copy(from.join(file), to.join(file)).with_context(|| file.to_string())?;
+        if fs::read(from.join(file)).ok() != fs::read(to.join(file)).ok() {
+            fs::copy(from.join(file), to.join(file)).with_context(|| file.to_string())?;
+        }
     }
     if !is_installed {
         let mut npm = Command::new("npm");

@@ -5,6 +5,7 @@ use std::net::{IpAddr, TcpStream};
 use std::time::Duration;
 
 use anyhow::ensure;
+use rayos_tests::browser::{self, Browser};
 use rayos_tests::lab::guest::Guest;
 use rayos_tests::lab::server::Server;
 use rayos_tests::lab::{GUEST, HOST, Lab};
@@ -17,6 +18,7 @@ const PYTHON: &str = "/usr/bin/python3";
 const WITHIN: Duration = Duration::from_secs(60);
 /// Larger than any window on the way.
 const FILE_BYTES: u32 = 600_000;
+const TOKEN: &str = "correct(horse)";
 const HTTP2: &str = "--http2-prior-knowledge";
 /// Their names, the ports of their servers, and their options.
 const SERVICES: [(&str, u16, &str); 7] = [
@@ -57,6 +59,7 @@ fn stock_clients_reach_stock_servers_in_every_protocol() -> anyhow::Result<()> {
     check_conformance(&lab)?;
     // Its checks would keep a connection open.
     guest.ask("mesh set nginx2")?;
+    check_browser(&lab)?;
     poll::until("all memory of HTTP/2 to be free", WITHIN, || {
         let unused = ("HTTP2_MEMORY_BYTES_MAX".to_string(), 0);
         Ok(guest.usage()?.contains(&unused).then_some(()))
@@ -91,7 +94,8 @@ fn start_node(lab: &Lab) -> anyhow::Result<Guest> {
     let image = lab.scratch().path().join("disk.img");
     File::create(&image)?.set_len(64 << 20)?;
     let disk = Device::new("disk0", Role::Disk(image));
-    let mut guest = Guest::boot(&lab.shape().memory_mib(256).virtio(disk))?;
+    let shape = lab.shape().setting(&format!("token={TOKEN}"));
+    let mut guest = Guest::boot(&shape.memory_mib(256).virtio(disk))?;
     guest.expect_reachable(lab, IpAddr::V4(GUEST))?;
     guest.lay_out()?;
     for (name, port, options) in SERVICES {
@@ -192,6 +196,21 @@ fn check_load(lab: &Lab, service: &str) -> anyhow::Result<()> {
         ensure!(said.contains(&format!(" {count} succeeded, 0 failed")));
     }
     Ok(())
+}
+
+/// WebSocket through the mesh, and to the node's own terminal.
+fn check_browser(lab: &Lab) -> anyhow::Result<()> {
+    // npm has no network in the lab.
+    browser::install()?;
+    lab.within(|| {
+        let mut browser = Browser::open_at(&format!("http://{GUEST}"))?;
+        assert_eq!(
+            browser.ask(&format!("echo http://{GUEST}:8000/"))?,
+            "node HTTP/1.1"
+        );
+        assert_eq!(browser.ask(&format!("terminal {TOKEN}"))?, "2");
+        Ok(())
+    })
 }
 
 fn check_conformance(lab: &Lab) -> anyhow::Result<()> {

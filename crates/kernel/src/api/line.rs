@@ -47,7 +47,7 @@ pub fn build(path: &str, body: &[u8]) -> Result<Line, BadLine> {
 }
 
 /// Undoes `%20` (RFC 3986, 2.1); says how many bytes that gave.
-fn decode(part: &str, out: &mut [u8; LINE_MAX]) -> Result<usize, BadLine> {
+pub(super) fn decode(part: &str, out: &mut [u8; LINE_MAX]) -> Result<usize, BadLine> {
     let mut bytes = part.bytes();
     let mut length = 0;
     while let Some(byte) = bytes.next() {

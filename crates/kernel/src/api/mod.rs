@@ -12,6 +12,7 @@ mod origin;
 mod page;
 mod route;
 mod service;
+mod terminal;
 #[cfg(test)]
 mod tests;
 mod trust;

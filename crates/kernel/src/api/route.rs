@@ -17,6 +17,8 @@ pub enum Route<'a> {
     Image(&'a str),
     /// The measurements of each second, without end.
     Live,
+    /// A WebSocket for commands.
+    Terminal,
     /// `*`: the server as a whole.
     Server,
     Nothing,
@@ -46,6 +48,7 @@ pub fn find<'a>(
             None => Route::Nothing,
         },
         None if path == "/live" => Route::Live,
+        None if path == "/terminal" => Route::Terminal,
         None if path == "*" => Route::Server,
         None => Route::Nothing,
     }

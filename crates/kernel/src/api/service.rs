@@ -7,6 +7,7 @@ use super::line::{self, Line};
 use super::live::Live;
 use super::origin::{self, Foreign, Way};
 use super::route::{self, Route};
+use super::terminal::{FIRST_TERMINAL, Terminals};
 use super::trust::Trust;
 use super::web::METRICS_PORT;
 use super::worker::{End, Worker};
@@ -61,6 +62,7 @@ pub struct Api {
     pages: Vec<&'static subsystem::Route>,
     pub(super) workers: Vec<Worker>,
     pub live: Live,
+    pub(super) terminals: Terminals,
     high_water: usize,
     counters: ApiCounters,
     /// The longest file that is taken.
@@ -86,6 +88,7 @@ impl Api {
             pages,
             workers,
             live: Live::default(),
+            terminals: Terminals::default(),
             high_water: 0,
             counters: ApiCounters::default(),
             file_bytes_max: 0,
@@ -134,7 +137,8 @@ impl Api {
     pub fn next_deadline(&self, now: Instant) -> Option<Instant> {
         let workers = self.workers.iter();
         let deadlines = workers.filter_map(|worker| worker.next_deadline(now));
-        deadlines.chain(self.retry_at).min()
+        let terminals = self.terminals.next_deadline(now);
+        deadlines.chain(self.retry_at).chain(terminals).min()
     }
 
     pub const fn counters(&self) -> ApiCounters {
@@ -168,6 +172,7 @@ impl Api {
                 .high_water(self.high_water as u64),
         );
         visit(&self.live.usage());
+        visit(&self.terminals.usage());
         visit(&self.credentials.offenders().usage());
         visit(&usage!(API_DENIALS_MAX, used: self.denials.len(), refused: self.denials_lost));
     }
@@ -187,7 +192,7 @@ impl Api {
         })
     }
 
-    fn check_credentials(
+    pub(super) fn check_credentials(
         &mut self,
         now: Instant,
         request: &Request<'_>,
@@ -367,6 +372,7 @@ impl Service for Api {
             Route::Command(path) => return self.command(now, path, request, way),
             Route::Image(name) => return self.store(now, name, request, way),
             Route::Live => return self.watch(now, request, way),
+            Route::Terminal => return self.start_terminal(now, request),
             Route::Server => {
                 Response::error(Status::BAD_REQUEST, "only OPTIONS can be used with *")
             }
@@ -416,12 +422,16 @@ impl Service for Api {
     }
 
     fn open(&mut self, now: Instant, job: Job, stream: StreamId) {
-        self.live.open(now, job - FIRST_WATCHER, stream);
+        match job {
+            FIRST_TERMINAL.. => self.terminals.open(job, stream),
+            _ => self.live.open(now, job - FIRST_WATCHER, stream),
+        }
     }
 
     fn release(&mut self, now: Instant, job: Job) {
         match self.workers.get_mut(job) {
             Some(worker) => self.counters.abandoned += u64::from(worker.release(now)),
+            None if job >= FIRST_TERMINAL => self.terminals.release(job),
             None => self.live.release(job - FIRST_WATCHER),
         }
     }

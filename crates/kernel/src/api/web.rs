@@ -21,7 +21,7 @@ use alloc::boxed::Box;
 
 pub const ENTRY: Entry = Entry {
     commands: &[super::commands::ROWS],
-    limits: &[super::live::OWN],
+    limits: &[super::live::OWN, super::terminal::OWN],
     consoles: API_WORKERS_MAX,
     ..Entry::of(|around| Box::new(Web::new(around)))
 };
@@ -163,6 +163,7 @@ impl Subsystem for Web {
                 let ports = (&mut around.machine as _, &mut *around.handlers);
                 network.with_sockets(now, ports, &self.ports, |streams, _| {
                     self.api.on_time(now);
+                    self.api.step_terminals(now, streams);
                     self.server
                         .step(now, streams, &mut self.api, &mut around.spans);
                     self.api.live.step(now, streams, history);

@@ -32,6 +32,32 @@ export async function ask(path, options = {}) {
   return answer;
 }
 
+// A WebSocket for commands; null without the token, or if the node or a proxy refuses it.
+export function openSocket() {
+  if (!saved()) return null;
+  const token = saved().replace(/\W/g, (sign) => "%" + sign.charCodeAt(0).toString(16));
+  const socket = new WebSocket(location.origin.replace("http", "ws") + "/terminal", ["rayos", "bearer." + token]);
+  return new Promise((resolve) => {
+    socket.onopen = () => resolve(socket);
+    socket.onclose = () => resolve(null);
+  });
+}
+
+// What a command answers over that socket. Aborting closes it, which stops the command.
+export async function askOver(socket, path, signal) {
+  signal.throwIfAborted();
+  const message = await new Promise((resolve, reject) => {
+    socket.onmessage = resolve;
+    socket.onclose = reject;
+    signal.onabort = () => {
+      socket.close();
+      reject(signal.reason);
+    };
+    socket.send(path);
+  }).finally(() => { signal.onabort = null; });
+  return JSON.parse(message.data, wholeNumber);
+}
+
 // Calls back once a token was given that works: a page asks for a dozen reports at a time.
 export function onToken(callback) {
   byId("token-form").addEventListener("submit", async (event) => {

@@ -1,22 +1,29 @@
 // A terminal: runs commands by the API and shows what they answer.
-import { ask, wantToken } from "./ask.js";
+import { ask, askOver, openSocket, wantToken } from "./ask.js";
 import { byId, make } from "./dom.js";
 import { cardNode, fitTables } from "./reports.js";
 
 const ANSWERS_MAX = 20;
 const past = [];
 let place = 0;
+let socket = null;
+// Commands run one after the other. Ctrl-C stops all that have been entered.
+let queue = Promise.resolve();
+let interrupt = new AbortController();
 
 // Words apart by blanks; quotation marks keep blanks in a word.
 const wordsOf = (line) => [...line.matchAll(/"([^"]*)"|'([^']*)'|(\S+)/g)].map((word) => word[1] ?? word[2] ?? word[3]);
 
 // Looking needs no token at the machine's own host. What changes something is sent only when
 // the node says that looking is not enough.
-async function answerTo(words) {
+async function answerTo(words, interrupted) {
+  const signal = AbortSignal.any([interrupted, AbortSignal.timeout(65000)]);
   const path = words.map(encodeURIComponent).join("/");
-  const look = await ask(path, { signal: AbortSignal.timeout(65000) });
+  if (socket?.readyState !== WebSocket.OPEN) socket = await openSocket();
+  if (socket) return askOver(socket, path, signal);
+  const look = await ask(path, { signal });
   if (look.status !== 405) return look;
-  const answer = await ask(path, { method: "POST", signal: AbortSignal.timeout(65000) });
+  const answer = await ask(path, { method: "POST", signal });
   if (answer.status === 401) wantToken(true);
   return answer;
 }
@@ -29,7 +36,10 @@ async function run(line, output) {
   const entry = make("li", {}, make("p", { class: "typed" }, line), make("p", { class: "empty" }, "..."));
   output.prepend(entry);
   while (output.childElementCount > ANSWERS_MAX) output.lastChild.remove();
-  const answer = await answerTo(words).catch(() => ({ ok: false, error: "no answer from the node" }));
+  const { signal } = interrupt;
+  queue = queue.then(() => answerTo(words, signal))
+    .catch(() => ({ ok: false, error: signal.aborted ? "interrupted" : "no answer from the node" }));
+  const answer = await queue;
   entry.lastChild.replaceWith(cardNode(words.join("/"), "", answer));
   if (words[0] === "help" || line === "help") entry.querySelectorAll("tbody td:first-child").forEach(linkCommand);
   fitTables(entry);
@@ -54,6 +64,10 @@ export function showTerminal(words) {
     input.value = "";
   });
   input.addEventListener("keydown", (event) => {
+    if (event.ctrlKey && event.key === "c" && input.selectionStart === input.selectionEnd) {
+      interrupt.abort();
+      interrupt = new AbortController();
+    }
     const step = { ArrowUp: -1, ArrowDown: 1 }[event.key];
     if (!step) return;
     event.preventDefault();

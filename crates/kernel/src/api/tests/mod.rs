@@ -3,3 +3,4 @@
 mod live;
 mod promises;
 mod rig;
+mod terminal;

@@ -83,6 +83,7 @@ impl Rig {
     pub fn step(&mut self) {
         for _ in 0..50 {
             self.api.on_time(self.now);
+            self.api.step_terminals(self.now, &mut self.streams);
             self.server
                 .step(self.now, &mut self.streams, &mut self.api, &mut self.spans);
             self.files

@@ -5,6 +5,7 @@
 
 use super::request::{Framing, Method, RequestHead};
 use super::status::Status;
+use super::websocket::Handshake;
 use crate::limits::{
     HTTP_BODY_BYTES_MAX, HTTP_HEADER_BYTES_MAX, HTTP_HEADERS_MAX, HTTP_REQUEST_LINE_MAX,
 };
@@ -153,6 +154,7 @@ fn understand<'a>(
         if_none_match: fields.if_none_match,
         trace: fields.trace.filter(|_| !fields.has_two_traces),
         trace_state: fields.trace_state,
+        websocket: fields.websocket,
         framing: fields.framing(method, is_version_1_1)?,
         expects_continue: fields.expects_continue && is_version_1_1,
         keeps_alive: !fields.closes && (is_version_1_1 || fields.keeps_alive),
@@ -228,6 +230,7 @@ struct Fields<'a> {
     trace_state: Option<&'a [u8]>,
     /// Then nobody knows which one is meant.
     has_two_traces: bool,
+    websocket: Handshake<'a>,
     expects_continue: bool,
     closes: bool,
     keeps_alive: bool,
@@ -265,6 +268,13 @@ impl<'a> Fields<'a> {
             }
             14 if is("content-length") => self.set_length(value),
             17 if is("transfer-encoding") => self.set_encoding(value),
+            7 if is("upgrade") => {
+                self.websocket.upgrade = Some(value);
+                Ok(())
+            }
+            17 if is("sec-websocket-key") => only_once(&mut self.websocket.key, value),
+            21 if is("sec-websocket-version") => only_once(&mut self.websocket.version, value),
+            22 if is("sec-websocket-protocol") => only_once(&mut self.websocket.protocols, value),
             _ => Ok(()),
         }
     }

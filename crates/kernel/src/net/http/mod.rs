@@ -16,6 +16,7 @@ mod status;
 #[cfg(test)]
 mod tests;
 mod view;
+pub mod websocket;
 
 pub use chunked::{BadChunk, Chunked};
 pub use client::{Fetch, FetchAround, FetchError, Fetched, Host, Posted, Url};

@@ -1,5 +1,6 @@
 //! A parsed request.
 
+use super::websocket::Handshake;
 use crate::base::span::Context;
 use core::net::IpAddr;
 
@@ -74,6 +75,7 @@ pub struct RequestHead<'a> {
     pub trace: Option<&'a [u8]>,
     /// `tracestate`: what others have to know of it.
     pub trace_state: Option<&'a [u8]>,
+    pub websocket: Handshake<'a>,
     pub framing: Framing,
     pub expects_continue: bool,
     pub keeps_alive: bool,

@@ -17,6 +17,8 @@ pub enum Reply {
     Job(Job),
     /// It has no end and this content type; see `Service::open`.
     Stream(Job, &'static str),
+    /// The service takes over the stream and writes the response itself; see `Service::open`.
+    Upgrade(Job),
     /// There is no room now; the request is offered again.
     Wait,
 }

@@ -5,6 +5,7 @@
 pub struct Status(u16);
 
 impl Status {
+    pub const SWITCHING_PROTOCOLS: Self = Self(101);
     pub const OK: Self = Self(200);
     pub const NO_CONTENT: Self = Self(204);
     pub const NOT_MODIFIED: Self = Self(304);
@@ -45,6 +46,7 @@ impl Status {
     /// The first line of an answer, with its end.
     pub const fn line(self) -> &'static str {
         match self.0 {
+            101 => "HTTP/1.1 101 Switching Protocols\r\n",
             200 => "HTTP/1.1 200 OK\r\n",
             204 => "HTTP/1.1 204 No Content\r\n",
             304 => "HTTP/1.1 304 Not Modified\r\n",

@@ -23,6 +23,12 @@ impl Connection {
             Reply::Wait => return self.become_phase(Phase::Waiting, around.now),
             Reply::Response(response) => self.begin_response(&response, around),
             Reply::Job(job) => self.become_phase(Phase::Working(job, None), around.now),
+            Reply::Upgrade(job) => {
+                self.exchange.status = Status::SWITCHING_PROTOCOLS;
+                self.exchange.sent_bytes = 0;
+                self.header_sent = self.header.len();
+                self.become_phase(Phase::Opening(job), around.now);
+            }
             Reply::Stream(job, content_type) => {
                 self.exchange.keeps_alive = false;
                 self.write_header(&Header {
@@ -224,7 +230,7 @@ impl Connection {
         let counters = &mut *around.counters;
         counters.latency.add(took);
         *match exchange.status.class() {
-            2 => &mut counters.succeeded_2xx,
+            1 | 2 => &mut counters.succeeded_2xx,
             3 => &mut counters.redirected_3xx,
             4 => &mut counters.client_errors_4xx,
             _ => &mut counters.server_errors_5xx,

@@ -1,0 +1,276 @@
+//! Terminals: WebSockets on which each message is a command, answered with its report.
+//!
+//! Limits: `TERMINALS_MAX`, all with the token. A terminal has a worker only while a command runs.
+
+use super::Api;
+use super::credentials::Wanted;
+use super::line::{self, Line};
+use super::live::LIVE_WATCHERS_MAX;
+use super::worker::End;
+use crate::base::asker::Asker;
+use crate::base::metric::Usage;
+use crate::base::time::{Duration, Instant};
+use crate::limits::{API_ANSWER_BYTES, API_WORKERS_MAX, LINE_MAX};
+use crate::net::http::websocket::{self, CloseCode, Frame, Handshake, emit};
+use crate::net::http::{JSON, Job, Method, Reply, Request, Response, Service, Status};
+use crate::net::stream::{StreamId, StreamState, Streams};
+use alloc::boxed::Box;
+use alloc::vec::Vec;
+
+limits! {
+    /// WebSockets for commands; a dashboard that gets none uses plain requests.
+    TERMINALS_MAX = 8;
+}
+
+/// Their jobs come behind those of workers and live views.
+pub const FIRST_TERMINAL: Job = API_WORKERS_MAX + LIVE_WATCHERS_MAX;
+const PROTOCOL: &str = "rayos";
+/// Every byte of a command may be percent-encoded.
+const MESSAGE_BYTES_MAX: usize = 3 * LINE_MAX;
+const FRAMES_A_STEP: usize = 16;
+const IDLE_TIME: Duration = Duration::from_secs(300);
+/// A client that takes nothing for this long must not keep a worker.
+const SEND_WITHIN: Duration = Duration::from_secs(10);
+const _: () = assert!(API_ANSWER_BYTES < 1 << 16);
+
+#[derive(Default)]
+pub struct Terminals {
+    places: [Option<Box<Terminal>>; TERMINALS_MAX],
+    has_more: bool,
+    refused: u64,
+}
+
+struct Terminal {
+    asker: Asker,
+    /// `None` until the server has handed it over.
+    stream: Option<StreamId>,
+    input: Vec<u8>,
+    /// The fragments of a message so far.
+    message: Option<Vec<u8>>,
+    /// A command that waits for a worker.
+    line: Option<Line>,
+    worker: Option<Job>,
+    /// A part of the report has been sent.
+    is_answering: bool,
+    out: Vec<u8>,
+    moved: Instant,
+}
+
+impl Terminals {
+    pub fn open(&mut self, job: Job, stream: StreamId) {
+        if let Some(terminal) = &mut self.places[job - FIRST_TERMINAL] {
+            terminal.stream = Some(stream);
+            self.has_more = true;
+        }
+    }
+
+    /// The client left before `open`.
+    pub fn release(&mut self, job: Job) {
+        self.places[job - FIRST_TERMINAL] = None;
+    }
+
+    pub fn next_deadline(&self, now: Instant) -> Option<Instant> {
+        let deadlines = self.places.iter().flatten().map(|it| it.deadline());
+        deadlines.chain(self.has_more.then_some(now)).min()
+    }
+
+    pub fn usage(&self) -> Usage {
+        usage!(TERMINALS_MAX, used: self.places.iter().flatten().count(), refused: self.refused)
+    }
+}
+
+/// Browsers cannot set `Authorization` on a WebSocket, so they offer the protocol `bearer.TOKEN`.
+fn offered_authorization(handshake: &Handshake<'_>) -> Option<Vec<u8>> {
+    let encoded = handshake
+        .offered()
+        .find_map(|it| it.strip_prefix(b"bearer."))?;
+    let mut token = [0; LINE_MAX];
+    let length = line::decode(core::str::from_utf8(encoded).ok()?, &mut token).ok()?;
+    Some([b"Bearer ", &token[..length]].concat())
+}
+
+impl Api {
+    pub(super) fn start_terminal(&mut self, now: Instant, request: &Request<'_>) -> Reply {
+        let mut head = *request.head;
+        let (Method::Get, Some(response)) = (head.method, head.websocket.accept(PROTOCOL)) else {
+            return Reply::Response(Response {
+                headers: "Sec-WebSocket-Version: 13\r\n",
+                ..Response::error(Status::BAD_REQUEST, "expected a WebSocket handshake")
+            });
+        };
+        let offered = offered_authorization(&head.websocket);
+        head.authorization = head.authorization.or(offered.as_deref());
+        let request = Request {
+            head: &head,
+            ..*request
+        };
+        let subject = match self.check_credentials(now, &request, Wanted::Change) {
+            Ok(subject) => subject,
+            Err(reply) => return reply,
+        };
+        let Some(index) = self.terminals.places.iter().position(Option::is_none) else {
+            self.terminals.refused += 1;
+            let sentence = "all terminals are in use; send commands to /api/v1/";
+            return Reply::Response(Response::error(Status::UNAVAILABLE, sentence));
+        };
+        self.terminals.places[index] = Some(Box::new(Terminal {
+            asker: Asker::new(subject),
+            stream: None,
+            input: Vec::new(),
+            message: None,
+            line: None,
+            worker: None,
+            is_answering: false,
+            out: response.into_bytes(),
+            moved: now,
+        }));
+        Reply::Upgrade(FIRST_TERMINAL + index)
+    }
+
+    pub fn step_terminals(&mut self, now: Instant, streams: &mut dyn Streams) {
+        self.terminals.has_more = false;
+        for index in 0..TERMINALS_MAX {
+            let place = self.terminals.places[index].take_if(|it| it.stream.is_some());
+            let Some((stream, mut terminal)) = place.and_then(|it| Some((it.stream?, it))) else {
+                continue;
+            };
+            let Err(code) = terminal.step(now, stream, streams, self) else {
+                self.terminals.places[index] = Some(terminal);
+                continue;
+            };
+            if let Some(worker) = terminal.worker {
+                self.release(now, worker);
+            }
+            emit(
+                &mut terminal.out,
+                websocket::CLOSE,
+                true,
+                &(code as u16).to_be_bytes(),
+            );
+            streams.write(stream, &terminal.out);
+            streams.finish(stream);
+            streams.release(stream);
+        }
+    }
+}
+
+impl Terminal {
+    fn deadline(&self) -> Instant {
+        self.moved
+            + if self.out.is_empty() {
+                IDLE_TIME
+            } else {
+                SEND_WITHIN
+            }
+    }
+
+    fn step(
+        &mut self,
+        now: Instant,
+        stream: StreamId,
+        streams: &mut dyn Streams,
+        api: &mut Api,
+    ) -> Result<(), CloseCode> {
+        for _ in 0..FRAMES_A_STEP {
+            if streams.state(stream) != StreamState::Open || now >= self.deadline() {
+                return Err(CloseCode::GoingAway);
+            }
+            let has_moved = match self.out.is_empty() {
+                true => self.maybe_answer(now, api)? || self.maybe_read(stream, streams)?,
+                false => {
+                    let count = streams.write(stream, &self.out);
+                    self.out.drain(..count);
+                    count > 0
+                }
+            };
+            if !has_moved {
+                return Ok(());
+            }
+            self.moved = now;
+        }
+        api.terminals.has_more = true;
+        Ok(())
+    }
+
+    /// Starts the command that waits, and passes on what there is of its report.
+    fn maybe_answer(&mut self, now: Instant, api: &mut Api) -> Result<bool, CloseCode> {
+        if let Some(line) = &self.line
+            && let Reply::Job(worker) = api.begin(now, line, self.asker, JSON)
+        {
+            (self.line, self.worker) = (None, Some(worker));
+        }
+        let Some(worker) = self.worker else {
+            return Ok(false);
+        };
+        if self.is_answering && api.workers[worker].end() == Some(End::TimedOut) {
+            return Err(CloseCode::InternalError);
+        }
+        let answer = api.answer(worker);
+        if answer.head.is_none() {
+            return Ok(false);
+        }
+        let opcode = if self.is_answering {
+            websocket::CONTINUATION
+        } else {
+            websocket::TEXT
+        };
+        emit(&mut self.out, opcode, answer.is_whole, answer.bytes);
+        self.is_answering = !answer.is_whole;
+        api.consume(worker, answer.bytes.len());
+        if !self.is_answering {
+            self.worker = None;
+            api.release(now, worker);
+        }
+        Ok(true)
+    }
+
+    fn maybe_read(
+        &mut self,
+        stream: StreamId,
+        streams: &mut dyn Streams,
+    ) -> Result<bool, CloseCode> {
+        let bytes = streams.readable(stream);
+        let room = websocket::HEADER_BYTES_MAX + MESSAGE_BYTES_MAX - self.input.len();
+        let count = bytes.len().min(room);
+        self.input.extend_from_slice(&bytes[..count]);
+        streams.consume(stream, count);
+        let Some((frame, length)) = Frame::parse(&self.input, MESSAGE_BYTES_MAX)? else {
+            return Ok(count > 0);
+        };
+        match frame.opcode {
+            websocket::CLOSE => return Err(CloseCode::Normal),
+            websocket::BINARY => return Err(CloseCode::UnsupportedData),
+            websocket::PING => emit(&mut self.out, websocket::PONG, true, &frame.payload),
+            websocket::PONG => {}
+            // The next command waits for its turn.
+            _ if self.line.is_some() || self.worker.is_some() => return Ok(count > 0),
+            _ => self.on_text(&frame)?,
+        }
+        self.input.drain(..length);
+        Ok(true)
+    }
+
+    fn on_text(&mut self, frame: &Frame) -> Result<(), CloseCode> {
+        if self.message.is_some() != (frame.opcode == websocket::CONTINUATION) {
+            return Err(CloseCode::ProtocolError);
+        }
+        let mut message = self.message.take().unwrap_or_default();
+        message.extend_from_slice(&frame.payload);
+        if message.len() > MESSAGE_BYTES_MAX {
+            return Err(CloseCode::TooBig);
+        }
+        if !frame.is_final {
+            self.message = Some(message);
+            return Ok(());
+        }
+        let path = core::str::from_utf8(&message).map_err(|_| CloseCode::ProtocolError)?;
+        match line::build(path, &[]) {
+            Ok(line) => self.line = Some(line),
+            Err(bad) => {
+                let error = Response::error(Status::BAD_REQUEST, bad.sentence());
+                emit(&mut self.out, websocket::TEXT, true, &error.body.concat());
+            }
+        }
+        Ok(())
+    }
+}
