@@ -1,14 +1,25 @@
-"""Talks gRPC and WebSocket to server.py through the mesh at ADDRESS:PORT, and checks every answer."""
+"""Talks gRPC and WebSocket to server.py through the mesh at ADDRESS:PORT, and checks every answer.
+
+A second argument is a root certificate, and asks for TLS.
+"""
 
 import asyncio
 import os
 import queue
+import ssl
 import sys
 
 import grpc
 import websockets
 
-channel = grpc.insecure_channel(sys.argv[1], [("grpc.enable_http_proxy", 0)])
+options = [("grpc.enable_http_proxy", 0)]
+if len(sys.argv) > 2:
+    with open(sys.argv[2], "rb") as root:
+        channel = grpc.secure_channel(sys.argv[1], grpc.ssl_channel_credentials(root.read()), options)
+    scheme, tls = "wss", ssl.create_default_context(cafile=sys.argv[2])
+else:
+    channel = grpc.insecure_channel(sys.argv[1], options)
+    scheme, tls = "ws", None
 unary = channel.unary_unary("/Echo/Unary")
 
 note = ("note", "n" * 3000)
@@ -42,7 +53,7 @@ assert unary(b"cancelled?") == b"yes"
 
 
 async def chat_over_websocket():
-    async with websockets.connect(f"ws://{sys.argv[1]}/socket") as socket:
+    async with websockets.connect(f"{scheme}://{sys.argv[1]}/socket", ssl=tls) as socket:
         for message in ["hello", large]:
             await socket.send(message)
             assert await socket.recv() == message

@@ -46,6 +46,7 @@ fn stock_clients_reach_stock_servers_in_every_protocol() -> anyhow::Result<()> {
     for service in ["nginx", "nginx2"] {
         check_load(&lab, service)?;
     }
+    crate::mesh_tls::check(&lab, &mut guest)?;
     let report = guest.ask("mesh http2")?;
     for counter in [
         "malformed_messages",

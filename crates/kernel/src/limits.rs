@@ -55,7 +55,7 @@ limits! {
     /// Bytes of the heap: a quarter of the memory, but 24 MiB where that is no more than 3/8.
     HEAP_BYTES_MAX = 1 << 30;
     /// Compiled programs that a setting allows; the node's own compiler serves all others.
-    NATIVE_PROGRAMS_MAX = 4;
+    NATIVE_PROGRAMS_MAX = 24;
     /// Areas for programs: memory, stack and code of 128 containers, and some more.
     PROGRAM_AREAS_MAX = 512;
     /// Bytes of a thread's name.
@@ -141,7 +141,7 @@ limits! {
     /// Flows that one tenant begins, so that all seven together leave room for others.
     FLOWS_TENANT_MAX = 128;
     /// Ports opened by services.
-    FIREWALL_OFFERS_MAX = 128;
+    FIREWALL_OFFERS_MAX = 256;
 
     /// Interfaces: the loopback, one a port for the kernel, one a tenant.
     INTERFACES_MAX = 1 + NETWORK_PORTS_MAX + TENANTS_MAX;
@@ -181,8 +181,8 @@ limits! {
     EXTENSION_HEADERS_MAX = 8;
     /// ICMP errors sent per second (RFC 1812, RFC 4443).
     ICMP_ERRORS_PER_S = 100;
-    /// UDP sockets.
-    UDP_SOCKETS_MAX = 32;
+    /// UDP sockets: 32 for the kernel's services, and one for each flow of a load balancer.
+    UDP_SOCKETS_MAX = 32 + 256;
     /// Datagrams queued at one socket; half of what one tick can bring.
     UDP_QUEUE_MAX = 64;
     /// Datagrams queued at all sockets.
@@ -200,10 +200,10 @@ limits! {
     TCP_HALF_OPEN_MAX = 256;
     /// Ended connections that are remembered against late segments; the oldest make room.
     TCP_TIME_WAIT_MAX = 1024;
-    /// Ports of this machine that take TCP connections.
-    TCP_LISTENERS_MAX = 32;
-    /// Servers that hear of their own connections: the store, the load balancers, the mesh.
-    TCP_AUDIENCES_MAX = 3;
+    /// Ports of this machine that take TCP connections: one for each container, and 32 more.
+    TCP_LISTENERS_MAX = 160;
+    /// Servers that hear of their own connections: the store, the load balancers, the mesh, TLS.
+    TCP_AUDIENCES_MAX = 4;
     /// A piece of a connection's buffer; an idle connection has none.
     TCP_CHUNK_BYTES = 8 * 1024;
     /// A small piece, for a short request or answer; there is one for each connection.

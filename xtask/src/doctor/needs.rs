@@ -236,11 +236,32 @@ pub static NEEDS: &[Need] = &[
         remedy: |system| system.packages(&["chrony"]),
     },
     Need {
+        name: "docker-registry",
+        purposes: &[Purpose::Tests],
+        serves: "holds images that the kernel pulls",
+        probe: || process::find_program("docker-registry").map(|path| path.display().to_string()),
+        remedy: |system| system.packages(&["docker-registry"]),
+    },
+    Need {
         name: "curl",
         purposes: &[Purpose::Tests],
         serves: "asks the kernel's web server",
         probe: || version("curl", "--version", "curl "),
         remedy: |system| system.packages(&["curl"]),
+    },
+    Need {
+        name: "OpenSSL",
+        purposes: &[Purpose::Tests, Purpose::Benchmarks],
+        serves: "makes certificates, and is a TLS client",
+        probe: || version("openssl", "version", "OpenSSL "),
+        remedy: |system| system.packages(&["openssl"]),
+    },
+    Need {
+        name: "certutil",
+        purposes: &[Purpose::Tests],
+        serves: "makes Chromium trust a node's authority",
+        probe: || process::find_program("certutil").map(|path| path.display().to_string()),
+        remedy: |system| system.packages(&["libnss3-tools"]),
     },
     Need {
         name: "Redis",
@@ -300,7 +321,7 @@ pub static NEEDS: &[Need] = &[
     },
     Need {
         name: "h2load",
-        purposes: &[Purpose::Tests],
+        purposes: &[Purpose::Tests, Purpose::Benchmarks],
         serves: "sends HTTP/2 requests through the mesh",
         probe: || version("h2load", "--version", "nghttp2/"),
         remedy: |system| system.packages(&["nghttp2-client"]),
@@ -317,6 +338,13 @@ pub static NEEDS: &[Need] = &[
             )
         },
         remedy: |system| system.packages(&["python3-grpcio", "python3-websockets"]),
+    },
+    Need {
+        name: "pip",
+        purposes: &[Purpose::Benchmarks],
+        serves: "fetches Zig and Wasmtime for the benchmark of containers",
+        probe: || version("pip", "--version", "pip "),
+        remedy: |system| system.packages(&["python3-pip"]),
     },
     Need {
         name: "wrk",

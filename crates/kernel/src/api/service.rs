@@ -9,6 +9,7 @@ use super::origin::{self, Foreign, Way};
 use super::route::{self, Route};
 use super::terminal::{FIRST_TERMINAL, Terminals};
 use super::trust::Trust;
+use super::upload::Upload;
 use super::web::METRICS_PORT;
 use super::worker::{End, Worker};
 use crate::base::asker::Asker;
@@ -67,6 +68,8 @@ pub struct Api {
     counters: ApiCounters,
     /// The longest file that is taken.
     pub file_bytes_max: usize,
+    /// Would the gate let a client with the token store an image?
+    pub may_store_images: bool,
     /// Those that nobody was told of yet.
     denials: Queue<(IpAddr, Denied), API_DENIALS_MAX>,
     denials_lost: u64,
@@ -92,6 +95,7 @@ impl Api {
             high_water: 0,
             counters: ApiCounters::default(),
             file_bytes_max: 0,
+            may_store_images: false,
             denials: Queue::new(),
             denials_lost: 0,
         }
@@ -370,7 +374,9 @@ impl Service for Api {
             Route::Asset(asset) => asset.response(request.head.if_none_match),
             Route::Page(page) => return self.page(now, page, request, way),
             Route::Command(path) => return self.command(now, path, request, way),
-            Route::Image(name) => return self.store(now, name, request, way),
+            Route::Image(name) => return self.store(now, Upload::Image, name, request, way),
+            Route::Secret(name) => return self.store(now, Upload::Secret, name, request, way),
+            Route::Registry(path) => return self.serve_image(now, path, request, way),
             Route::Live => return self.watch(now, request, way),
             Route::Terminal => return self.start_terminal(now, request),
             Route::Server => {

@@ -12,6 +12,7 @@ use crate::limits::API_WORKERS_MAX;
 use crate::net::http::{ApiView, IDLE_TIME, RequestRecord, Server};
 use crate::net::network::Network;
 use crate::net::stream::ServicePorts;
+use crate::net::tls::{Alpn, TlsPort};
 use crate::observe::history::{self, History};
 use crate::security::Security;
 use crate::security::audit::Event;
@@ -27,6 +28,7 @@ pub const ENTRY: Entry = Entry {
 };
 
 pub const HTTP_PORT: u16 = 80;
+pub const HTTPS_PORT: u16 = 443;
 /// Where `/metrics` is served and nothing else: a firewall can open it to monitoring alone.
 pub const METRICS_PORT: u16 = 9100;
 pub const PORTS: [u16; 2] = [HTTP_PORT, METRICS_PORT];
@@ -68,7 +70,8 @@ impl Web {
         self.is_open = true;
         PORTS
             .into_iter()
-            .try_for_each(|port| network.open_service(&mut self.ports, port, IDLE_TIME))
+            .try_for_each(|port| network.open_service(&mut self.ports, port, IDLE_TIME))?;
+        network.open_tls(HTTPS_PORT, TlsPort::Beside(HTTP_PORT, Alpn::Http1))
     }
 
     /// Looks anew who may look without a token.
@@ -153,6 +156,11 @@ impl Subsystem for Web {
     fn step(&mut self, around: &mut Around) {
         let now = around.now();
         let is_listening = around.is_listening();
+        self.api.may_store_images =
+            self.api.has_token() && Containers::may_receive(around, Subject::Api);
+        for (path, bytes) in around.get_mut::<Containers>().served.drain(..) {
+            self.api.on_served(&path, bytes);
+        }
         self.server.clock = around.clock;
         around.with(|history: &mut History, around| {
             around.with(|network: &mut Network, around| {

@@ -190,6 +190,7 @@ impl Config {
             "node" => self.cluster.node = Some(membership::parse_node(value)?),
             "cluster-key" => self.cluster.key = Some(Secret::parse(value)?),
             "peers" => self.cluster.peers = membership::parse_peers(value)?,
+            "region" => self.cluster.region = Some(membership::parse_region(value)?),
             "founders" => self.cluster.founders = Some(membership::parse_founders(value)?),
             "store" => self.is_store_open = parse_store(value)?,
             "alert" => self.add_alert(value)?,
@@ -258,7 +259,7 @@ fn parse_digests(value: &str) -> Result<Vec<Digest, NATIVE_PROGRAMS_MAX>, &'stat
     let mut digests = Vec::new();
     for digest in value.split(',') {
         let added = digests.push(parse_digest(digest)?);
-        added.map_err(|_| "at most 4 programs can be named")?;
+        added.map_err(|_| "at most 24 programs can be named")?;
     }
     Ok(digests)
 }
@@ -278,7 +279,8 @@ fn parse_store(value: &str) -> Result<bool, &'static str> {
 
 fn parse_url(value: &str) -> Result<Text<URL_BYTES_MAX>, &'static str> {
     let url = Text::cut_from(value);
-    match value.starts_with("http://") && !url.is_cut() {
+    let has_scheme = value.starts_with("http://") || value.starts_with("https://");
+    match has_scheme && !url.is_cut() {
         true => Ok(url),
         false => Err("must be a URL such as http://10.0.0.3:9093/alerts"),
     }

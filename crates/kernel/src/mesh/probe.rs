@@ -5,6 +5,7 @@ use crate::base::fixed::Text;
 use crate::base::time::{Duration, Instant};
 use crate::net::packet::Endpoint;
 use crate::net::stream::{ConnectError, StreamId, StreamState, Streams};
+use crate::net::tls::{Alpn, Protection};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
@@ -37,7 +38,7 @@ pub struct Probe {
 impl Probe {
     pub fn begin(
         now: Instant,
-        to: Endpoint,
+        (to, protection): (Endpoint, &Protection),
         protocol: Protocol,
         check: &Check,
         streams: &mut dyn Streams,
@@ -50,9 +51,9 @@ impl Probe {
         };
         Self {
             stream: match check {
-                Check::Http { .. } => protocol.connect(to, streams),
+                Check::Http { .. } => protocol.connect(to, protection, streams),
                 // A stream on a connection that is already open would prove nothing.
-                _ => streams.connect(to),
+                _ => streams.connect_with(to, protection, Alpn::None),
             },
             begun: now,
             request: request.into_bytes(),
@@ -168,7 +169,13 @@ mod tests {
         let address = IpAddr::V4(Ipv4Addr::LOCALHOST);
         let mut streams = MemoryStreams::default();
         let to = Endpoint { address, port: 80 };
-        let mut probe = Probe::begin(Instant::ZERO, to, Protocol::Http1, &check, &mut streams);
+        let mut probe = Probe::begin(
+            Instant::ZERO,
+            (to, &Protection::None),
+            Protocol::Http1,
+            &check,
+            &mut streams,
+        );
         let server = streams.accept(80).expect("it has connected");
         assert_eq!(probe.step(Instant::ZERO, &check, &mut streams), None);
         assert!(
@@ -213,7 +220,13 @@ mod tests {
         let address = IpAddr::V4(Ipv4Addr::LOCALHOST);
         let mut streams = MemoryStreams::default();
         let to = Endpoint { address, port: 80 };
-        let mut probe = Probe::begin(Instant::ZERO, to, Protocol::Http1, &check, &mut streams);
+        let mut probe = Probe::begin(
+            Instant::ZERO,
+            (to, &Protection::None),
+            Protocol::Http1,
+            &check,
+            &mut streams,
+        );
         let late = probe.deadline();
         assert_eq!(probe.step(Instant::ZERO, &check, &mut streams), None);
         let result = probe.step(late, &check, &mut streams);

@@ -2,6 +2,7 @@
 
 use crate::net::packet::Endpoint;
 use crate::net::stream::{ConnectError, StreamId, Streams};
+use crate::net::tls::{Alpn, Protection};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Protocol {
@@ -14,11 +15,12 @@ impl Protocol {
     pub fn connect(
         self,
         to: Endpoint,
+        protection: &Protection,
         streams: &mut dyn Streams,
     ) -> Result<StreamId, ConnectError> {
         match self {
-            Self::Http1 => streams.connect(to),
-            Self::Http2 => streams.connect_http2(to),
+            Self::Http1 => streams.connect_with(to, protection, Alpn::Http1),
+            Self::Http2 => streams.connect_http2(to, protection),
         }
     }
 }

@@ -9,6 +9,7 @@ use crate::mesh::group::Rules;
 use crate::mesh::options::Choice;
 use crate::mesh::probe::Check;
 use crate::mesh::protocol::Protocol;
+use crate::net::tls::{Alpn, Protection};
 use crate::subsystem::{Failure, shown};
 use alloc::boxed::Box;
 
@@ -28,11 +29,17 @@ pub struct Settings {
     pub rules: Rules,
     /// Of a balancer: how long a connection may be silent. Of a service: how long an answer may take.
     pub timeout: Duration,
+    /// A balancer takes datagrams instead of connections.
+    pub is_udp: bool,
     /// Back ends learn the client's address by the PROXY protocol.
     pub tells_client: bool,
+    /// Clients of a balancer speak TLS with it.
+    pub terminates_tls: bool,
+    /// What a balancer offers in its TLS handshakes, on both sides.
+    pub alpn: Alpn,
     /// What a service takes; everything if 0.
     pub requests_per_s: u64,
-    /// The header that `source` goes by, instead of the client's address.
+    /// The header or `cookie:NAME` that `source` goes by, instead of the client's address.
     pub hash_header: Box<str>,
 }
 
@@ -41,7 +48,10 @@ impl Default for Settings {
         Self {
             rules: Rules::default(),
             timeout: Duration::from_secs(3600),
+            is_udp: false,
             tells_client: false,
+            terminates_tls: false,
+            alpn: Alpn::None,
             requests_per_s: 0,
             hash_header: Box::default(),
         }
@@ -49,6 +59,39 @@ impl Default for Settings {
 }
 
 impl Settings {
+    /// Refuses options of a balancer that do not work together.
+    pub fn check_tls(&self) -> Result<(), &'static str> {
+        if self.is_udp && (self.terminates_tls || self.rules.protection != Protection::None) {
+            return Err("TLS cannot be used with UDP");
+        }
+        let originates = matches!(self.rules.protection, Protection::Tls(_));
+        if originates && self.tells_client {
+            return Err("--send-proxy cannot be used with --tls NAME");
+        }
+        if originates && self.alpn == Alpn::Http {
+            return Err(
+                "with --tls NAME, --alpn takes one protocol, or client and server could choose different ones",
+            );
+        }
+        if !originates && !self.terminates_tls && self.alpn != Alpn::None {
+            return Err("--alpn needs --listen tls or --tls NAME");
+        }
+        Ok(())
+    }
+
+    /// A UDP server need not listen on TCP, and nothing but silence ends a flow.
+    pub fn of_udp() -> Self {
+        Self {
+            rules: Rules {
+                check: Check::None,
+                ..Rules::default()
+            },
+            timeout: Duration::from_secs(30),
+            is_udp: true,
+            ..Self::default()
+        }
+    }
+
     pub fn of_service() -> Self {
         Self {
             timeout: Duration::from_secs(15),
@@ -72,7 +115,7 @@ pub fn invalid_address(word: &str) -> Failure {
 }
 
 const SPAN: &str = "a time such as 10s, at most 1h";
-const COUNT: &str = "a number from 1 to 100";
+pub const COUNT: &str = "a number from 1 to 100";
 
 pub const SHARED_OPTIONS: &[Choice<Settings>] = &[
     Choice {
@@ -151,6 +194,17 @@ pub const SHARED_OPTIONS: &[Choice<Settings>] = &[
         },
     },
     Choice {
+        name: "--tls",
+        expected: "the name in the servers' certificate, or cluster",
+        set: |settings, word| {
+            settings.rules.protection = match word {
+                "cluster" => Protection::Cluster,
+                _ => Protection::Tls(word.into()),
+            };
+            rayos_tls::is_server_name(word).then_some(())
+        },
+    },
+    Choice {
         name: "--timeout",
         expected: SPAN,
         set: |settings, word| {
@@ -160,14 +214,37 @@ pub const SHARED_OPTIONS: &[Choice<Settings>] = &[
     },
 ];
 
-pub const BALANCER_OPTIONS: &[Choice<Settings>] = &[Choice {
-    name: "--send-proxy",
-    expected: "v2",
-    set: |settings, word| {
-        settings.tells_client = word == "v2";
-        settings.tells_client.then_some(())
+pub const BALANCER_OPTIONS: &[Choice<Settings>] = &[
+    Choice {
+        name: "--send-proxy",
+        expected: "v2",
+        set: |settings, word| {
+            settings.tells_client = word == "v2";
+            settings.tells_client.then_some(())
+        },
     },
-}];
+    Choice {
+        name: "--listen",
+        expected: "tcp or tls",
+        set: |settings, word| {
+            settings.terminates_tls = word == "tls";
+            matches!(word, "tcp" | "tls").then_some(())
+        },
+    },
+    Choice {
+        name: "--alpn",
+        expected: "h2, http/1.1 or h2,http/1.1",
+        set: |settings, word| {
+            settings.alpn = match word {
+                "h2" => Alpn::Http2,
+                "http/1.1" => Alpn::Http1,
+                "h2,http/1.1" => Alpn::Http,
+                _ => return None,
+            };
+            Some(())
+        },
+    },
+];
 
 pub const SERVICE_OPTIONS: &[Choice<Settings>] = &[
     Choice {
@@ -193,7 +270,7 @@ pub const SERVICE_OPTIONS: &[Choice<Settings>] = &[
     },
     Choice {
         name: "--hash",
-        expected: "the name of a header",
+        expected: "the name of a header, or cookie:NAME",
         set: |settings, word| {
             settings.hash_header = word.into();
             settings.rules.algorithm = Algorithm::Source;
@@ -217,7 +294,7 @@ fn span(word: &str) -> Option<Duration> {
     parse_span(word).filter(|span| within.contains(span))
 }
 
-fn count(word: &str) -> Option<u8> {
+pub fn count(word: &str) -> Option<u8> {
     let number = word.parse().ok();
     number.filter(|number| (1..=WEIGHT_MAX).contains(number))
 }

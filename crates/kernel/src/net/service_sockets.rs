@@ -9,7 +9,8 @@ use super::packet::{Endpoint, protocol};
 use super::ports::Ports;
 use super::segment::SegmentSink;
 use super::stream::{ServicePorts, Streams, TcpStreams};
-use super::udp::{UdpError, UdpSocket};
+use super::tls::{TlsPort, TlsStreams};
+use super::udp::{Datagram, UdpError, UdpSocket};
 use crate::base::fixed::{Full, Vec};
 use crate::base::tenant::Tenant;
 use crate::base::time::{Duration, Instant};
@@ -49,6 +50,13 @@ impl Network {
         self.let_in(port)
     }
 
+    /// Listens for TLS connections; the port closes with the service that gets them.
+    pub fn open_tls(&mut self, port: u16, kind: TlsPort) -> Result<(), &'static str> {
+        let opened = self.tls.listen(&mut self.tcp, port, kind);
+        opened.map_err(|_| NOT_OPENED)?;
+        self.let_in(port)
+    }
+
     fn let_in(&mut self, port: u16) -> Result<(), &'static str> {
         let firewall = &mut self.stack.firewall;
         let offered = firewall.offer(Tenant::KERNEL, protocol::TCP, port);
@@ -58,8 +66,11 @@ impl Network {
     /// Nobody comes in there any more. Connections that were accepted stay.
     pub fn close_service(&mut self, services: &mut ServicePorts, port: u16) {
         services.unlisten(&mut self.tcp, port);
+        let tls_port = self.tls.unlisten(&mut self.tcp, port);
         let firewall = &mut self.stack.firewall;
-        firewall.withdraw(Tenant::KERNEL, protocol::TCP, port);
+        for port in tls_port.into_iter().chain([port]) {
+            firewall.withdraw(Tenant::KERNEL, protocol::TCP, port);
+        }
     }
 
     /// Listens for datagrams at a port of the kernel's, and lets the outside in.
@@ -73,6 +84,50 @@ impl Network {
             stack.udp.close(socket);
         }
         offered.map(|()| socket).map_err(|Full| UdpError::Full)
+    }
+
+    /// Undoes `open_datagrams`.
+    pub fn close_datagrams(
+        &mut self,
+        now: Instant,
+        (ports, handlers): (&mut dyn Ports, &mut DeviceHandlers),
+        socket: UdpSocket,
+    ) {
+        let stack = &mut self.stack;
+        if let Some(port) = stack.udp.port(socket) {
+            stack.firewall.withdraw(Tenant::KERNEL, protocol::UDP, port);
+        }
+        Outlet {
+            stack,
+            ports,
+            handlers,
+            now,
+        }
+        .close_udp(socket);
+    }
+
+    /// Replies to the datagrams that have arrived at a socket, where `reply` has a reply.
+    pub fn answer_datagrams(
+        &mut self,
+        now: Instant,
+        (ports, handlers): (&mut dyn Ports, &mut DeviceHandlers),
+        socket: UdpSocket,
+        reply: &mut dyn FnMut(&Datagram) -> Option<alloc::vec::Vec<u8>>,
+    ) {
+        let stack = &mut self.stack;
+        let mut outlet = Outlet {
+            stack,
+            ports,
+            handlers,
+            now,
+        };
+        while let Some(datagram) = outlet.take_udp(socket) {
+            if let Some(reply) = reply(&datagram) {
+                // The client asks again if its reply is lost.
+                let _ = outlet.send_udp(socket, datagram.remote, &reply);
+            }
+            outlet.release_udp(datagram);
+        }
     }
 
     /// Our address in the network in which other machines are likely to be ours: that of the
@@ -102,13 +157,45 @@ impl Network {
             let route = outlet.borrow_mut().route(Tenant::KERNEL, None, to)?;
             Some(route.source)
         };
-        let mut streams = TcpStreams {
+        let plain = TcpStreams {
             now,
             tcp: &mut self.tcp,
             ports: services,
             source_of: &mut source_of,
         };
+        let mut streams = TlsStreams::new(plain, &mut self.tls);
         work(&mut streams, &mut OutletDatagrams(&outlet));
+    }
+
+    /// Lends the connections that exist or wait at these ports; none can be opened. Unlike `with_sockets`, it leaves the
+    /// device handlers to the caller.
+    pub fn with_open_streams(
+        &mut self,
+        now: Instant,
+        services: &ServicePorts,
+        work: impl FnOnce(&mut dyn Streams),
+    ) {
+        let plain = TcpStreams {
+            now,
+            tcp: &mut self.tcp,
+            ports: services,
+            source_of: &mut |_| None,
+        };
+        work(&mut TlsStreams::new(plain, &mut self.tls));
+    }
+
+    /// The kernel's addresses on its ports, without the link-local ones of IPv6.
+    pub fn addresses(&self) -> impl Iterator<Item = IpAddr> {
+        let interfaces = self.stack.interfaces.iter().map(|(_, known)| known);
+        let own =
+            interfaces.filter(|known| known.tenant == Tenant::KERNEL && known.port().is_some());
+        own.flat_map(|known| {
+            let ipv6 = known.slaac.addresses().map(|own| own.address);
+            let ipv6 = ipv6
+                .filter(|it| !it.is_unicast_link_local())
+                .map(IpAddr::V6);
+            known.ipv4.iter().map(|own| own.address).chain(ipv6)
+        })
     }
 
     /// Does it lead back to this machine?

@@ -7,6 +7,7 @@ mod tcp;
 pub use tcp::{ServicePorts, TcpStreams};
 
 use super::packet::Endpoint;
+use super::tls::{Alpn, Protection};
 use crate::base::fixed::{Handle, Vec};
 
 /// What goes from one connection to another at once.
@@ -42,7 +43,7 @@ pub trait Streams {
     fn accept(&mut self, port: u16) -> Option<StreamId>;
 
     /// Gives a connection back to its port for requests until the client says more. Then
-    /// `accept` brings it again, under another id.
+    /// `accept` brings it again, maybe under another id.
     fn park(&mut self, id: StreamId, port: u16);
 
     /// A connection to which something has happened since it was named last. Each audience
@@ -51,13 +52,35 @@ pub trait Streams {
 
     fn connect(&mut self, remote: Endpoint) -> Result<StreamId, ConnectError>;
 
+    /// The same with TLS, if asked for: it is `Connecting` until the server is authenticated.
+    fn connect_with(
+        &mut self,
+        remote: Endpoint,
+        protection: &Protection,
+        _alpn: Alpn,
+    ) -> Result<StreamId, ConnectError> {
+        match protection {
+            Protection::None => self.connect(remote),
+            _ => Err(ConnectError::Unreachable),
+        }
+    }
+
     /// A stream for one request to a server that speaks HTTP/2. Only the layer `http2` has these.
-    fn connect_http2(&mut self, _remote: Endpoint) -> Result<StreamId, ConnectError> {
+    fn connect_http2(
+        &mut self,
+        _remote: Endpoint,
+        _protection: &Protection,
+    ) -> Result<StreamId, ConnectError> {
         Err(ConnectError::Unreachable)
     }
 
     /// Short writes do not wait for the confirmation of earlier ones, as with `TCP_NODELAY`.
     fn set_no_delay(&mut self, id: StreamId);
+
+    /// Was it opened with this protection? Of accepted connections, only those without TLS have `None`.
+    fn has_protection(&self, _id: StreamId, protection: &Protection) -> bool {
+        *protection == Protection::None
+    }
 
     fn state(&self, id: StreamId) -> StreamState;
 

@@ -37,6 +37,7 @@ pub struct Request<'a> {
     pub keeps_alive: bool,
     /// It wants another protocol, such as WebSocket.
     pub upgrades: bool,
+    is_https: bool,
     /// Bytes of the head.
     pub length: usize,
 }
@@ -131,6 +132,7 @@ impl<'a> Request<'a> {
             is_version_1_1,
             keeps_alive: !fields.closes && (is_version_1_1 || fields.keeps_alive),
             upgrades: fields.upgrades,
+            is_https: false,
             length,
         }))
     }
@@ -141,10 +143,26 @@ impl<'a> Request<'a> {
         found.map(|it| it.value)
     }
 
+    pub fn cookie(&self, name: &str) -> Option<&'a [u8]> {
+        let mut pairs = self.header("cookie")?.split(|byte| *byte == b';');
+        pairs.find_map(|pair| {
+            pair.trim_ascii()
+                .strip_prefix(name.as_bytes())?
+                .strip_prefix(b"=")
+        })
+    }
+
     /// May it be sent twice without doing more than once (RFC 9110, 9.2.2)?
     pub fn is_repeatable(&self) -> bool {
         let methods = ["GET", "HEAD", "OPTIONS", "PUT", "DELETE", "TRACE"];
         methods.contains(&self.method)
+    }
+
+    /// It came over TLS, whatever its own headers say.
+    pub fn mark_as_https(&mut self) {
+        self.is_https = true;
+        self.headers
+            .retain(|it| !it.name.eq_ignore_ascii_case("x-forwarded-proto"));
     }
 
     /// As the back end gets it, with the client's address.
@@ -157,6 +175,9 @@ impl<'a> Request<'a> {
             out.extend_from_slice(b"Connection: keep-alive\r\n");
         }
         write_headers(&self.headers, self.upgrades, out);
+        if self.is_https {
+            out.extend_from_slice(b"X-Forwarded-Proto: https\r\n");
+        }
         out.extend_from_slice(alloc::format!("X-Forwarded-For: {client}\r\n\r\n").as_bytes());
     }
 }

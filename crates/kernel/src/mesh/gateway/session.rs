@@ -16,6 +16,7 @@ use crate::mesh::sessions::{self, Next};
 use crate::net::http::Status;
 use crate::net::http2::UNPROCESSED;
 use crate::net::stream::{ConnectError, StreamId, StreamState, Streams};
+use crate::net::tls::Protection;
 use alloc::vec::Vec;
 use core::net::{IpAddr, Ipv4Addr};
 
@@ -101,6 +102,12 @@ impl Session {
         }
     }
 
+    /// What its heads take of the heap.
+    pub fn head_bytes(&self) -> usize {
+        let asked = self.asked.as_ref().map_or(0, |asked| asked.head.capacity());
+        asked + self.heard.capacity() + self.out.capacity()
+    }
+
     pub fn service<'r>(&self, registry: &'r mut Registry) -> Option<&'r mut Service> {
         registry.get(self.asked.as_ref()?.service)
     }
@@ -155,11 +162,15 @@ impl Session {
     }
 
     fn read(&mut self, around: &mut Around<'_>, streams: &mut dyn Streams) -> Option<Next> {
+        let is_encrypted = !streams.has_protection(self.client, &Protection::None);
         let (now, peer, registry) = (around.now, self.peer, &mut *around.registry);
         let read = read_head(&mut self.heard, self.client, streams, |bytes| {
-            let Some(request) = Request::parse(bytes)? else {
+            let Some(mut request) = Request::parse(bytes)? else {
                 return Ok(None);
             };
+            if is_encrypted {
+                request.mark_as_https();
+            }
             let asked = registry.ask(now, &request, peer)?;
             Ok(Some((request.length, asked)))
         });
@@ -198,9 +209,14 @@ impl Session {
             return None;
         };
         let address = service.group.get(backend)?.address;
-        let idle = around.idle.take((service.number, backend), streams);
-        let protocol = service.group.rules.protocol;
-        let server = idle.map_or_else(|| protocol.connect(address, streams), Ok);
+        let rules = &service.group.rules;
+        let idle = around
+            .idle
+            .take((service.number, backend), &rules.protection, streams);
+        let server = idle.map_or_else(
+            || rules.protocol.connect(address, &rules.protection, streams),
+            Ok,
+        );
         match server {
             Ok(server) => {
                 let link = Link {
@@ -264,7 +280,7 @@ impl Session {
         asked.sent += streams.write(server, rest);
         let mut has_more = false;
         if asked.sent == asked.head.len() {
-            let passed = asked.body.pass(self.client, server, streams);
+            let passed = asked.pass((self.client, server), around.registry, streams);
             asked.has_begun |= passed != Ok(0);
             if passed.is_err() {
                 self.let_go(link, around, streams);

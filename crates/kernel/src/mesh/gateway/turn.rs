@@ -1,6 +1,6 @@
 //! The mesh's turn in a tick, and its entry in the roster.
 
-use super::{Gateway, INSTANCES_MAX, MESH_PORT, ROUTES_MAX, SERVICES_MAX};
+use super::{Gateway, INSTANCES_MAX, MESH_PORT, MESH_TLS_PORT, ROUTES_MAX, SERVICES_MAX};
 use crate::base::fixed::Text;
 use crate::base::log::Level;
 use crate::base::measurement::Visit;
@@ -8,7 +8,10 @@ use crate::base::metric::Usage;
 use crate::base::time::{Duration, Instant};
 use crate::cluster::database::Database;
 use crate::cluster::store::state::SERVICES;
+use crate::mesh::group::Group;
+use crate::mesh::overview::Groups;
 use crate::net::network::Network;
+use crate::net::tls::{Alpn, TlsPort};
 use crate::subsystem::{Around, Entry, Subsystem};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -37,6 +40,7 @@ impl Gateway {
             let name = core::str::from_utf8(name).ok()?;
             Some((name, core::str::from_utf8(value).ok()?))
         });
+        self.registry.region = around.boot().config.cluster.region.clone();
         self.registry.learn(texts);
     }
 
@@ -47,16 +51,21 @@ impl Gateway {
             return;
         }
         self.is_open = is_wanted;
+        match is_wanted {
+            true => self.names.open(around),
+            false => self.names.close(around),
+        }
         let network = around.get_mut::<Network>();
         if !is_wanted {
             return network.close_service(&mut self.ports, MESH_PORT);
         }
-        if let Err(why) = network.open_service(&mut self.ports, MESH_PORT, IDLE_TIME) {
-            around.note(
-                Level::Error,
-                "mesh",
-                format_args!("port {MESH_PORT}: {why}"),
-            );
+        let plain = network.open_service(&mut self.ports, MESH_PORT, IDLE_TIME);
+        let opened = plain.map_err(|why| (MESH_PORT, why)).and_then(|()| {
+            let tls = network.open_tls(MESH_TLS_PORT, TlsPort::Beside(MESH_PORT, Alpn::Http));
+            tls.map_err(|why| (MESH_TLS_PORT, why))
+        });
+        if let Err((port, why)) = opened {
+            around.note(Level::Error, "mesh", format_args!("port {port}: {why}"));
         }
     }
 
@@ -77,6 +86,15 @@ impl Gateway {
     }
 }
 
+impl Groups for Gateway {
+    fn groups(&self) -> impl Iterator<Item = (&str, &Group)> {
+        self.registry
+            .services
+            .iter()
+            .map(|it| (it.name.as_str(), &it.group))
+    }
+}
+
 impl Subsystem for Gateway {
     fn step(&mut self, around: &mut Around) {
         self.learn(around);
@@ -87,6 +105,7 @@ impl Subsystem for Gateway {
         }
         let now = around.now();
         around.with(|network: &mut Network, around| {
+            self.names.step(&self.registry, network, around);
             let outside = (&mut around.machine as _, &mut *around.handlers);
             let ports = self.ports.clone();
             network.with_sockets(now, outside, &ports, |streams, _| {
@@ -101,6 +120,8 @@ impl Subsystem for Gateway {
     }
 
     fn visit_usages(&self, _: &Around, visit: &mut dyn FnMut(&Usage)) {
+        visit(&self.heads.usage());
+        visit(&self.registry.copies.usage());
         let services = &self.registry.services;
         let instances: usize = services.iter().map(|it| it.group.backends().len()).sum();
         for (name, most, used) in [
@@ -114,6 +135,9 @@ impl Subsystem for Gateway {
     }
 
     fn visit_measurements(&self, _: &Around, visit: &mut Visit<'_>) {
+        if self.is_open {
+            self.names.counters.visit(&[], visit);
+        }
         self.http2.counters().visit(&[], visit);
         for service in &self.registry.services {
             let name = service.name.as_str();

@@ -19,6 +19,8 @@ pub const OF_CONNECTION: [&str; 5] = [
 pub struct RequestTraits {
     pub is_head: bool,
     pub is_version_1_0: bool,
+    /// It goes to a server over TLS.
+    pub is_https: bool,
 }
 
 pub struct Head {
@@ -114,7 +116,7 @@ pub fn request(fields: &Fields, ends_stream: bool) -> Option<(Head, RequestTrait
         head,
         RequestTraits {
             is_head: method == b"HEAD",
-            is_version_1_0: false,
+            ..RequestTraits::default()
         },
     ))
 }

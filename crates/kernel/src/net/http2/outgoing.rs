@@ -120,7 +120,8 @@ fn encode_request(head: &[u8], traits: &mut RequestTraits, block: &mut Vec<u8>) 
     traits.is_head = request.method == Some("HEAD");
     traits.is_version_1_0 = request.version == Some(0);
     encode(":method", request.method?.as_bytes(), block);
-    encode(":scheme", b"http", block);
+    let scheme = if traits.is_https { "https" } else { "http" };
+    encode(":scheme", scheme.as_bytes(), block);
     encode(":path", request.path?.as_bytes(), block);
     let mut headers = request.headers.iter();
     if let Some(host) = headers.find(|it| it.name.eq_ignore_ascii_case("host")) {

@@ -7,6 +7,7 @@ use crate::base::time::Duration;
 use crate::net::fairness::Client;
 use crate::net::packet::Endpoint;
 use crate::net::stream::{ConnectError, StreamId, StreamState, Streams};
+use crate::net::tls::{Alpn, Protection};
 use alloc::boxed::Box;
 
 /// The slot in a stream's id is the serial number of its connection. No layer below has slots in this range.
@@ -152,19 +153,26 @@ impl<'a> Http2Streams<'a> {
     }
 
     /// A connection to the server that takes another request.
-    fn connection_to(&mut self, remote: Endpoint, account: Account) -> Result<u32, ConnectError> {
+    fn connection_to(
+        &mut self,
+        remote: Endpoint,
+        protection: &Protection,
+        account: Account,
+    ) -> Result<u32, ConnectError> {
         let http2 = &*self.http2;
         let has_room = |serial| {
             http2
                 .connections
                 .get(serial)
-                .is_some_and(|it| it.takes_request())
+                .filter(|it| it.takes_request())
+                .and_then(|it| it.transport)
+                .is_some_and(|it| self.below.has_protection(it, protection))
         };
         let mut known = http2.to_servers.iter();
         if let Some((serial, _)) = known.find(|(serial, to)| **to == remote && has_room(*serial)) {
             return Ok(*serial);
         }
-        let transport = self.below.connect(remote)?;
+        let transport = self.below.connect_with(remote, protection, Alpn::Http2)?;
         let serial = self.add_connection(Role::Client, account, transport)?;
         self.http2.to_servers.insert(serial, remote);
         self.http2.shared.counters.connections_opened += 1;
@@ -233,14 +241,33 @@ impl Streams for Http2Streams<'_> {
         self.below.connect(remote)
     }
 
-    fn connect_http2(&mut self, remote: Endpoint) -> Result<StreamId, ConnectError> {
+    fn connect_with(
+        &mut self,
+        remote: Endpoint,
+        protection: &Protection,
+        alpn: Alpn,
+    ) -> Result<StreamId, ConnectError> {
+        self.below.connect_with(remote, protection, alpn)
+    }
+
+    fn has_protection(&self, id: StreamId, protection: &Protection) -> bool {
+        self.below
+            .has_protection(self.transport(id).unwrap_or(id), protection)
+    }
+
+    fn connect_http2(
+        &mut self,
+        remote: Endpoint,
+        protection: &Protection,
+    ) -> Result<StreamId, ConnectError> {
         const BYTES: usize = STREAM_BYTES + WINDOW_FIRST;
         let account = Account::Server(Client::of(remote.address), remote.port);
-        let serial = self.connection_to(remote, account)?;
+        let serial = self.connection_to(remote, protection, account)?;
         self.reserve(account, BYTES)?;
         self.http2.shared.counters.streams_opened += 1;
         let connection = self.http2.connections.get_mut(&serial);
-        let (key, _) = connection.ok_or(ConnectError::Full)?.add_stream(BYTES);
+        let (key, stream) = connection.ok_or(ConnectError::Full)?.add_stream(BYTES);
+        stream.request.is_https = matches!(protection, Protection::Tls(_));
         Ok(StreamId::new(serial, key))
     }
 
