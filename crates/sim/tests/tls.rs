@@ -140,6 +140,23 @@ fn a_service_that_asks_for_tls_gets_no_old_connection_without_it() {
 }
 
 #[test]
+fn a_container_on_another_node_is_reached_with_mutual_tls() {
+    let (mut world, _) = cluster();
+    let program = rayos_sim::programs::compile("web").unwrap();
+    world.put_file(1, "web.wasm", &program).unwrap();
+    world.answer_of(1, "containers run web.wasm --port 8081 --memory 512K");
+    world.run_for(SECOND);
+    world.answer_of(0, "mesh set web --tls cluster --check none");
+    world.answer_of(0, "mesh register web 10.77.0.2:8081");
+    world.answer_of(0, "mesh route all --to web");
+    for _ in 0..2 {
+        expect(&mut world, "net fetch http://10.77.0.1:8000/", "status 200");
+    }
+    let counters = &tls(&mut world, 1).counters;
+    assert_eq!((counters.mutual, counters.resumed), (2, 1));
+}
+
+#[test]
 fn new_identities_break_no_connection_between_nodes() {
     let (mut world, mut peer) = cluster();
     world.answer_of(0, "lb create web 8080 --tls cluster --check none");
