@@ -14,6 +14,12 @@ const TESTS: &str = env!("CARGO_MANIFEST_DIR");
 const WITHIN: Duration = Duration::from_secs(60);
 
 pub fn check(lab: &Lab, guest: &mut Guest) -> anyhow::Result<()> {
+    // Long before its use: it is valid from now, and the node's clock may be a second behind.
+    shell(
+        lab,
+        "openssl req -x509 -noenc -subj /CN=secure -newkey ed25519 -keyout secure.key -out roots.pem \
+         -addext subjectAltName=DNS:secure.test -addext basicConstraints=CA:FALSE",
+    )?;
     let root = guest.ask("tls authority")?.lines("")?.join("\n");
     fs::write(lab.scratch().path().join("ca.pem"), root)?;
     for version in ["1.1", "2"] {
@@ -54,11 +60,6 @@ fn curl(lab: &Lab, service: &str, rest: &str) -> anyhow::Result<String> {
 
 /// HTTP/2 over TLS from the node to an instance.
 fn check_instance(lab: &Lab, guest: &mut Guest) -> anyhow::Result<()> {
-    shell(
-        lab,
-        "openssl req -x509 -noenc -subj /CN=secure -newkey ed25519 -keyout secure.key -out roots.pem \
-         -addext subjectAltName=DNS:secure.test -addext basicConstraints=CA:FALSE",
-    )?;
     let files = lab.scratch().path().display().to_string();
     let mut server = Server::start(
         lab,
@@ -68,14 +69,16 @@ fn check_instance(lab: &Lab, guest: &mut Guest) -> anyhow::Result<()> {
     )?;
     server.expect("listening", WITHIN)?;
     guest.ask(&format!(
-        "net fetch http://{HOST}:9001/roots.pem tls/roots.pem"
+        "net fetch http://{HOST}:9001/roots.pem -o tls/roots.pem"
     ))?;
     guest.ask("tls reload")?;
     guest.ask("mesh set secure --protocol http2 --tls secure.test")?;
     guest.ask(&format!("mesh register secure {HOST}:9443"))?;
     assert_eq!(
         curl(lab, "secure", " -H 'X-Forwarded-Proto: http'")?,
-        "https https"
+        "https https",
+        "{}",
+        guest.attempt("tls")?.1
     );
     Ok(())
 }

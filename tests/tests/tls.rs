@@ -145,7 +145,7 @@ fn check_certificates(lab: &Lab, guest: &mut Guest) -> anyhow::Result<()> {
         .iter()
         .flat_map(|(name, ..)| [format!("{name}.crt"), format!("{name}.key")]);
     for file in files.chain(["roots.pem".into()]) {
-        guest.ask(&format!("net fetch http://{HOST}:9000/{file} tls/{file}"))?;
+        guest.ask(&format!("net fetch http://{HOST}:9000/{file} -o tls/{file}"))?;
     }
     guest.ask("tls reload")?;
     // The certificate that was loaded stays in use.
@@ -159,10 +159,10 @@ fn check_certificates(lab: &Lab, guest: &mut Guest) -> anyhow::Result<()> {
             )?;
         }
         guest.ask(&format!(
-            "net fetch https://{HOST}:{port}/rsa.key tls/rsa.key"
+            "net fetch https://{HOST}:{port}/rsa.key -o tls/rsa.key"
         ))?;
     }
-    guest.ask(&format!("net fetch https://{HOST}:9010/large large"))?;
+    guest.ask(&format!("net fetch https://{HOST}:9010/large -o large"))?;
     let sum = shell(lab, "sha256sum large")?;
     ensure!(guest.attempt("sum large")?.1.contains(&sum[..64]));
     refused(
