@@ -72,7 +72,7 @@ fn nodes_agree_whatever_happens() {
 
 /// Seeds from 0 on, in as many runs of this test as one likes.
 fn go_on_with_the_tally(hours: u64) {
-    let path = concat!(env!("CARGO_TARGET_TMPDIR"), "/raft-tally.txt");
+    let path = "tests/raft/tally.txt";
     let text = std::fs::read_to_string(path).unwrap_or_default();
     let mut numbers = text.split_whitespace().filter_map(|word| word.parse().ok());
     let (clusters, seconds): (u64, u64) = (
