@@ -50,7 +50,7 @@ fn whoever_sent_the_context_has_decided_about_sampling() {
         assert_eq!(open.context().trace, from.trace);
         assert_eq!(open.context().is_sampled, from.is_sampled);
         spans.end(at(2), open);
-        assert_eq!(spans.written(), from.is_sampled.into());
+        assert_eq!(spans.written(), u64::from(from.is_sampled));
     }
 }
 

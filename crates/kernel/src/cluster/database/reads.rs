@@ -148,14 +148,14 @@ mod tests {
         assert_eq!(reads.next(at(1), lead), None);
         assert_eq!(reads.next(at(1000), lead), Some(1));
         reads.on_answer(1, 7);
-        assert_eq!(reads.take_ready(6, never), []);
+        assert!(reads.take_ready(6, never).is_empty());
         assert_eq!(reads.take_ready(7, never), [1]);
         assert_eq!(reads.next(at(1001), lead), Some(2));
-        assert_eq!(reads.give_up(at(1002)), []);
+        assert!(reads.give_up(at(1002)).is_empty());
         assert_eq!(reads.give_up(at(6001)), [2]);
         // Nobody leads.
         reads.add(3);
-        assert_eq!(reads.give_up(at(7000)), []);
+        assert!(reads.give_up(at(7000)).is_empty());
         assert_eq!(reads.give_up(at(10000)), [3]);
     }
 }

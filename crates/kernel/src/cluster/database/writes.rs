@@ -214,7 +214,7 @@ mod tests {
             numbers.collect::<std::vec::Vec<_>>()
         };
         assert_eq!(sent(&mut writes, at(1), lead(2, 1)), [1, 2]);
-        assert_eq!(sent(&mut writes, at(2), lead(2, 1)), []);
+        assert!(sent(&mut writes, at(2), lead(2, 1)).is_empty());
         assert_eq!(sent(&mut writes, at(3), lead(3, 2)), [1, 2]);
         writes.put_back(2);
         assert_eq!(sent(&mut writes, at(4), lead(3, 2)), [2]);

@@ -93,7 +93,7 @@ fn the_keys_are_those_of_less() {
     assert_eq!(reader.page(Key::Up), [4, 5, 6, 7]);
     assert_eq!(reader.page(Key::Char('b')), [0, 1, 2, 3]);
     assert_eq!(reader.page(Key::Char('G')), [16, 17, 18, 19]);
-    assert_eq!(reader.page(Key::PageDown), []);
+    assert!(reader.page(Key::PageDown).is_empty());
     assert_eq!(reader.page(Key::Char('g')), [0, 1, 2, 3]);
     reader.press(Key::Char('/'));
     reader.type_text("t 1");
