@@ -1,4 +1,4 @@
-//! Connections that programs open: within their pod, or where `--connect` allows.
+//! Connections that programs open: in their pod, or as `--connect` allows.
 
 use super::container::{Body, Container, State};
 use super::links::Link;

@@ -1,4 +1,4 @@
-//! Checks a container's ports, volumes and secrets against its tenant's rights.
+//! Checks what a container uses against its tenant's rights.
 //!
 //! They are checked at each start, and again when the policy or the tenant's capabilities change. `meter.rs` checks the
 //! traffic.
