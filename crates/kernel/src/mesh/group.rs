@@ -5,6 +5,7 @@ use super::algorithm::{Algorithm, choose};
 use super::backend::{Backend, Duty, Number, State};
 use super::health::{Health, Thresholds};
 use super::probe::{Check, Probe};
+use super::protocol::Protocol;
 use super::{BACKENDS_MAX, breaker};
 use crate::base::fixed::Text;
 use crate::base::prng::Prng;
@@ -12,6 +13,7 @@ use crate::base::report::Report;
 use crate::base::time::{Duration, Instant};
 use crate::net::packet::Endpoint;
 use crate::net::stream::Streams;
+use crate::net::tls::Protection;
 use alloc::vec::Vec;
 
 /// How a group treats its back ends.
@@ -19,12 +21,14 @@ use alloc::vec::Vec;
 pub struct Rules {
     pub algorithm: Algorithm,
     pub check: Check,
+    pub protocol: Protocol,
     pub interval: Duration,
     pub thresholds: Thresholds,
     /// How long one that was unhealthy gets less than its share.
     pub slow_start: Duration,
     /// How long a client that is silent stays with its back end; not at all if 0.
     pub stick: Duration,
+    pub protection: Protection,
 }
 
 impl Default for Rules {
@@ -32,10 +36,12 @@ impl Default for Rules {
         Self {
             algorithm: Algorithm::RoundRobin,
             check: Check::Connect,
+            protocol: Protocol::Http1,
             interval: Duration::from_secs(2),
             thresholds: Thresholds { rise: 2, fall: 3 },
             slow_start: Duration::ZERO,
             stick: Duration::ZERO,
+            protection: Protection::None,
         }
     }
 }
@@ -252,7 +258,13 @@ impl Group {
         for backend in &mut self.backends {
             if backend.probe.is_none() && backend.check_at <= now && backend.duty != Duty::Offline {
                 backend.check_at = now + rules.interval;
-                backend.probe = Some(Probe::begin(now, backend.address, &rules.check, streams));
+                backend.probe = Some(Probe::begin(
+                    now,
+                    (backend.address, &rules.protection),
+                    rules.protocol,
+                    &rules.check,
+                    streams,
+                ));
             }
             let Some(probe) = &mut backend.probe else {
                 continue;

@@ -15,6 +15,7 @@ mod options;
 mod overview;
 mod pipe;
 mod probe;
+mod protocol;
 mod proxy_protocol;
 mod rate;
 mod sessions;

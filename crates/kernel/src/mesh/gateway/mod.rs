@@ -34,6 +34,7 @@ use self::registry::Registry;
 use self::session::{Around, Session};
 use super::sessions::Sessions;
 use crate::base::time::Instant;
+use crate::net::http2::Http2;
 use crate::net::stream::{ServicePorts, Streams};
 use crate::net::tcp::Audience;
 
@@ -56,6 +57,8 @@ limits! {
 
 /// Where every node takes requests for services.
 pub const MESH_PORT: u16 = 8000;
+/// The same with TLS.
+const MESH_TLS_PORT: u16 = 8443;
 /// The list of events that TCP keeps for the mesh.
 const AUDIENCE: Audience = 2;
 /// New requests in a tick, so that the old ones are served as well.
@@ -68,6 +71,7 @@ pub struct Gateway {
     names: NameServer,
     sessions: Sessions<Session>,
     idle: Idle,
+    http2: Http2,
     ports: ServicePorts,
     is_open: bool,
     /// The store's last change that it knows of.
@@ -83,6 +87,7 @@ impl Gateway {
             names: NameServer::default(),
             sessions: Sessions::default(),
             idle: Idle::default(),
+            http2: Http2::new(heap_bytes),
             ports: ServicePorts::heard_by(AUDIENCE),
             is_open: false,
             version: 0,
@@ -90,6 +95,7 @@ impl Gateway {
     }
 
     fn step(&mut self, now: Instant, streams: &mut dyn Streams) {
+        let streams = &mut self.http2.over(now, streams);
         for service in &mut self.registry.services {
             service.group.check(now, streams);
         }
@@ -120,6 +126,7 @@ impl Gateway {
             self.sessions.next_deadline(),
             self.idle.next_deadline(),
             self.mirrors.next_deadline(),
+            self.http2.next_deadline(),
         ];
         checks.chain(others.into_iter().flatten()).min()
     }

@@ -14,7 +14,9 @@ use crate::mesh::backend::Number;
 use crate::mesh::pipe::Pipe;
 use crate::mesh::sessions::{self, Next};
 use crate::net::http::Status;
+use crate::net::http2::UNPROCESSED;
 use crate::net::stream::{ConnectError, StreamId, StreamState, Streams};
+use crate::net::tls::Protection;
 use alloc::vec::Vec;
 use core::net::{IpAddr, Ipv4Addr};
 
@@ -160,11 +162,15 @@ impl Session {
     }
 
     fn read(&mut self, around: &mut Around<'_>, streams: &mut dyn Streams) -> Option<Next> {
+        let is_encrypted = !streams.has_protection(self.client, &Protection::None);
         let (now, peer, registry) = (around.now, self.peer, &mut *around.registry);
         let read = read_head(&mut self.heard, self.client, streams, |bytes| {
-            let Some(request) = Request::parse(bytes)? else {
+            let Some(mut request) = Request::parse(bytes)? else {
                 return Ok(None);
             };
+            if is_encrypted {
+                request.mark_as_https();
+            }
             let asked = registry.ask(now, &request, peer)?;
             Ok(Some((request.length, asked)))
         });
@@ -203,8 +209,14 @@ impl Session {
             return None;
         };
         let address = service.group.get(backend)?.address;
-        let idle = around.idle.take((service.number, backend), streams);
-        let server = idle.map_or_else(|| streams.connect(address), Ok);
+        let rules = &service.group.rules;
+        let idle = around
+            .idle
+            .take((service.number, backend), &rules.protection, streams);
+        let server = idle.map_or_else(
+            || rules.protocol.connect(address, &rules.protection, streams),
+            Ok,
+        );
         match server {
             Ok(server) => {
                 let link = Link {
@@ -266,6 +278,7 @@ impl Session {
         let asked = self.asked.as_mut()?;
         let rest = asked.head.get(asked.sent..).unwrap_or_default();
         asked.sent += streams.write(server, rest);
+        let mut has_more = false;
         if asked.sent == asked.head.len() {
             let passed = asked.pass((self.client, server), around.registry, streams);
             asked.has_begun |= passed != Ok(0);
@@ -277,6 +290,7 @@ impl Session {
             if passed != Ok(0) {
                 // The instance has its time for the answer once it has the request.
                 asked.since = now;
+                has_more = !asked.body.is_done();
             }
         }
         let awaits_body = !asked.body.is_done() && streams.readable(self.client).is_empty();
@@ -322,8 +336,11 @@ impl Session {
                 return None;
             }
             Err(why) => why,
-            Ok(None) if is_over => "the connection ended without an answer",
+            Ok(None) if is_over => streams
+                .failure(server)
+                .unwrap_or("the connection ended without an answer"),
             Ok(None) if is_dead && may_repeat => "it has become unhealthy",
+            Ok(None) if has_more => return Some(Next::Again),
             Ok(None) if now < deadline => return Some(Next::Wait(deadline)),
             Ok(None) if awaits_body => {
                 self.let_go(link, around, streams);
@@ -345,8 +362,9 @@ impl Session {
                 return None;
             }
         };
+        let was_closing = streams.failure(server) == Some(UNPROCESSED) && now < deadline;
         drop_server(link, streams);
-        if link.is_reused && self.heard.is_empty() && may_repeat {
+        if (link.is_reused || was_closing) && self.heard.is_empty() && may_repeat {
             // It had been closed before the request came, which is nobody's failure.
             self.service(around.registry)?
                 .group

@@ -38,6 +38,7 @@ impl Lab {
 
     fn step(&mut self) {
         self.gateway.sessions.wake_all();
+        self.gateway.http2.wake_all();
         self.gateway.step(self.now, &mut self.streams);
     }
 

@@ -1,6 +1,6 @@
 //! The mesh's turn in a tick, and its entry in the roster.
 
-use super::{Gateway, INSTANCES_MAX, MESH_PORT, ROUTES_MAX, SERVICES_MAX};
+use super::{Gateway, INSTANCES_MAX, MESH_PORT, MESH_TLS_PORT, ROUTES_MAX, SERVICES_MAX};
 use crate::base::fixed::Text;
 use crate::base::log::Level;
 use crate::base::measurement::Visit;
@@ -11,13 +11,14 @@ use crate::cluster::store::state::SERVICES;
 use crate::mesh::group::Group;
 use crate::mesh::overview::Groups;
 use crate::net::network::Network;
+use crate::net::tls::{Alpn, TlsPort};
 use crate::subsystem::{Around, Entry, Subsystem};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
 pub const ENTRY: Entry = Entry {
     commands: &[super::commands::ROWS],
-    limits: &[super::OWN],
+    limits: &[super::OWN, crate::net::http2::OWN],
     ..Entry::of(|around| Box::new(Gateway::new(around.memory().heap_bytes as usize)))
 };
 
@@ -58,12 +59,13 @@ impl Gateway {
         if !is_wanted {
             return network.close_service(&mut self.ports, MESH_PORT);
         }
-        if let Err(why) = network.open_service(&mut self.ports, MESH_PORT, IDLE_TIME) {
-            around.note(
-                Level::Error,
-                "mesh",
-                format_args!("port {MESH_PORT}: {why}"),
-            );
+        let plain = network.open_service(&mut self.ports, MESH_PORT, IDLE_TIME);
+        let opened = plain.map_err(|why| (MESH_PORT, why)).and_then(|()| {
+            let tls = network.open_tls(MESH_TLS_PORT, TlsPort::Beside(MESH_PORT, Alpn::Http));
+            tls.map_err(|why| (MESH_TLS_PORT, why))
+        });
+        if let Err((port, why)) = opened {
+            around.note(Level::Error, "mesh", format_args!("port {port}: {why}"));
         }
     }
 
@@ -97,7 +99,8 @@ impl Subsystem for Gateway {
     fn step(&mut self, around: &mut Around) {
         self.learn(around);
         self.maybe_open(around);
-        if !self.is_open && self.sessions.len() == 0 && self.idle.len() == 0 {
+        let has_http2 = self.http2.next_deadline().is_some();
+        if !self.is_open && self.sessions.len() == 0 && self.idle.len() == 0 && !has_http2 {
             return;
         }
         let now = around.now();
@@ -128,12 +131,14 @@ impl Subsystem for Gateway {
         ] {
             visit(&Usage::of(name, most).used(used as u64));
         }
+        visit(&self.http2.usage());
     }
 
     fn visit_measurements(&self, _: &Around, visit: &mut Visit<'_>) {
         if self.is_open {
             self.names.counters.visit(&[], visit);
         }
+        self.http2.counters().visit(&[], visit);
         for service in &self.registry.services {
             let name = service.name.as_str();
             service.counters.visit(&[("service", name)], visit);
