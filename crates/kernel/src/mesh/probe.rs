@@ -51,7 +51,7 @@ impl Probe {
         };
         Self {
             stream: match check {
-                Check::Http { .. } => protocol.connect(to, protection, streams),
+                Check::Http { .. } => protocol.connect(to, protection, None, streams),
                 // A stream on a connection that is already open would prove nothing.
                 _ => streams.connect_with(to, protection, Alpn::None),
             },

@@ -3,6 +3,7 @@
 use crate::net::packet::Endpoint;
 use crate::net::stream::{ConnectError, StreamId, Streams};
 use crate::net::tls::{Alpn, Protection};
+use core::net::IpAddr;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Protocol {
@@ -16,11 +17,12 @@ impl Protocol {
         self,
         to: Endpoint,
         protection: &Protection,
+        client: Option<IpAddr>,
         streams: &mut dyn Streams,
     ) -> Result<StreamId, ConnectError> {
         match self {
             Self::Http1 => streams.connect_with(to, protection, Alpn::Http1),
-            Self::Http2 => streams.connect_http2(to, protection),
+            Self::Http2 => streams.connect_http2(to, protection, client),
         }
     }
 }

@@ -9,6 +9,7 @@ pub use tcp::{ServicePorts, TcpStreams};
 use super::packet::Endpoint;
 use super::tls::{Alpn, Protection};
 use crate::base::fixed::{Handle, Vec};
+use core::net::IpAddr;
 
 /// What goes from one connection to another at once.
 const FORWARD_BYTES: usize = 4096;
@@ -66,10 +67,12 @@ pub trait Streams {
     }
 
     /// A stream for one request to a server that speaks HTTP/2. Only the layer `http2` has these.
+    /// Its memory counts for the client on whose behalf it is, if there is one.
     fn connect_http2(
         &mut self,
         _remote: Endpoint,
         _protection: &Protection,
+        _client: Option<IpAddr>,
     ) -> Result<StreamId, ConnectError> {
         Err(ConnectError::Unreachable)
     }

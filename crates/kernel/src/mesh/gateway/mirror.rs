@@ -132,7 +132,11 @@ impl Delivery {
         let idle = around
             .idle
             .take((copy.service, backend), &rules.protection, streams);
-        let connect = || rules.protocol.connect(address, &rules.protection, streams);
+        let connect = || {
+            rules
+                .protocol
+                .connect(address, &rules.protection, None, streams)
+        };
         let Ok(server) = idle.map_or_else(connect, Ok) else {
             service.group.get(backend)?.on_end();
             return None;

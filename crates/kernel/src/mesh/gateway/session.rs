@@ -214,7 +214,11 @@ impl Session {
             .idle
             .take((service.number, backend), &rules.protection, streams);
         let server = idle.map_or_else(
-            || rules.protocol.connect(address, &rules.protection, streams),
+            || {
+                rules
+                    .protocol
+                    .connect(address, &rules.protection, Some(self.peer), streams)
+            },
             Ok,
         );
         match server {

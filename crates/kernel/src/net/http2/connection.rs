@@ -25,6 +25,8 @@ pub const WINDOW_FIRST: usize = 16 * 1024;
 const WINDOW_LARGEST: usize = 256 * 1024;
 /// nginx closes a connection after so many requests, and drops those that are on their way.
 const REQUESTS_MAX: u32 = 1000;
+/// If a request is given up and the server has been silent this long, the connection may be dead.
+const SUSPECT_AFTER: Duration = Duration::from_secs(5);
 const SETTINGS_WITHIN: Duration = Duration::from_secs(5);
 /// How long a connection without streams is kept. Few servers close theirs earlier than we do.
 const IDLE_AS_SERVER: Duration = Duration::from_secs(60);
@@ -45,11 +47,12 @@ pub struct Stream {
     /// What we may send, less the peer's initial window, which can change.
     pub send_credit: i64,
     pub receive_window: i64,
-    window_size: usize,
+    pub window_size: usize,
     /// What it may still send in this round.
     pub quota: usize,
     /// A write was cut short, and the writer waits for news.
     pub is_blocked: bool,
+    pub account: Account,
     pub charged: usize,
     pub failure: Option<&'static str>,
 }
@@ -79,6 +82,7 @@ pub struct Connection {
     pub has_blocked: bool,
     /// When it started, or last released a stream.
     used_at: Instant,
+    pub heard_at: Instant,
     charged: usize,
 }
 
@@ -134,6 +138,7 @@ impl Connection {
             is_draining: false,
             has_blocked: false,
             used_at: now,
+            heard_at: now,
             charged: CONNECTION_BYTES,
         }
     }
@@ -153,7 +158,7 @@ impl Connection {
     }
 
     /// Adds a stream for which `charged` bytes have been taken, and returns its key.
-    pub fn add_stream(&mut self, charged: usize) -> (u32, &mut Stream) {
+    pub fn add_stream(&mut self, account: Account, charged: usize) -> (u32, &mut Stream) {
         self.last_key += 1;
         self.is_draining |= self.role == Role::Client && self.last_key >= REQUESTS_MAX;
         let stream = Box::new(Stream {
@@ -170,6 +175,7 @@ impl Connection {
             // A round must end, however many streams come.
             quota: if self.has_blocked { 0 } else { self.quota() },
             is_blocked: false,
+            account,
             charged,
             failure: None,
         });
@@ -202,7 +208,11 @@ impl Connection {
         if credit < size as i64 / 2 || stream.incoming.has_ended || stream.failure.is_some() {
             return;
         }
-        if size < WINDOW_LARGEST && shared.memory.maybe_take(self.account, size, Purpose::Speed) {
+        if size < WINDOW_LARGEST
+            && shared
+                .memory
+                .maybe_take(stream.account, size, Purpose::Speed)
+        {
             stream.charged += size;
             stream.window_size += size;
             credit += size as i64;
@@ -233,6 +243,9 @@ impl Connection {
         let Some(stream) = self.streams.get(&key) else {
             return;
         };
+        self.is_draining |= self.role == Role::Client
+            && !stream.incoming.has_head
+            && shared.now.since(self.heard_at) >= SUSPECT_AFTER;
         let reason = match self.role {
             Role::Client => Reason::Cancelled,
             // The response did not need the rest of the request (RFC 9113, 8.1).
@@ -279,7 +292,7 @@ impl Connection {
         self.finish(key);
         self.abort(key, shared);
         if let Some(stream) = self.streams.remove(&key) {
-            shared.memory.give_back(self.account, stream.charged);
+            shared.memory.give_back(stream.account, stream.charged);
         }
         if self.receiver.has_settings {
             self.used_at = shared.now;

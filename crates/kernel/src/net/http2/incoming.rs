@@ -68,6 +68,14 @@ impl Incoming {
         self.data.len()
     }
 
+    /// What an ended message did not need of its window. One with a length may not have reserved a whole window.
+    pub fn spare(&self, window_size: usize) -> usize {
+        match self.missing {
+            Some(_) => 0,
+            None => window_size.saturating_sub(self.data.capacity()),
+        }
+    }
+
     pub fn readable(&self) -> &[u8] {
         let (run, most) = match self.text.is_empty() {
             true => (self.data.as_slices().0, self.chunk.unwrap_or(usize::MAX)),

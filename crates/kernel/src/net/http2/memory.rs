@@ -43,7 +43,7 @@ impl Memory {
 
     pub fn maybe_take(&mut self, account: Account, bytes: usize, purpose: Purpose) -> bool {
         let held = self.accounts.get(&account).unwrap_or(&0) + bytes;
-        let free = self.limit.saturating_sub(self.used + bytes);
+        let free = self.free().saturating_sub(bytes);
         let is_granted = match purpose {
             Purpose::Speed => self.used + bytes <= self.limit / 4,
             Purpose::Start => held <= free,
@@ -55,6 +55,10 @@ impl Memory {
             self.high_water = self.high_water.max(self.used);
         }
         is_granted
+    }
+
+    pub const fn free(&self) -> usize {
+        self.limit - self.used
     }
 
     pub fn give_back(&mut self, account: Account, bytes: usize) {

@@ -142,6 +142,7 @@ impl Connection {
         {
             used += frame::HEADER_BYTES + frame.payload.len();
             self.receiver.work += FRAME_COST + frame.payload.len();
+            self.heard_at = shared.now;
             self.on_frame(&frame, shared)?;
             require(self.out.len() <= UNSENT_BYTES_MAX, Reason::ControlFlood)?;
         }
@@ -260,7 +261,7 @@ impl Connection {
             require(
                 shared
                     .memory
-                    .maybe_take(self.account, more, Purpose::Continue),
+                    .maybe_take(stream.account, more, Purpose::Continue),
                 Reason::NoMemory,
             )?;
             stream.charged += more;
@@ -268,6 +269,9 @@ impl Connection {
         stream.incoming.on_data(content)?;
         if frame.has(frame::END_STREAM) {
             stream.incoming.on_end(None)?;
+            let spare = stream.incoming.spare(stream.window_size);
+            stream.charged -= spare;
+            shared.memory.give_back(stream.account, spare);
             self.close_if_complete(key);
         } else if frame.has(frame::PADDED) {
             // Nobody reads padding, but it has used up window.
@@ -374,7 +378,7 @@ impl Connection {
             Reason::NoMemoryToStart,
         )?;
         let number = self.last_number;
-        let (key, stream) = self.add_stream(charged);
+        let (key, stream) = self.add_stream(self.account, charged);
         (stream.number, stream.request, stream.incoming) = (number, request, incoming);
         self.open.insert(number, key);
         shared.counters.streams_accepted += 1;
@@ -397,7 +401,7 @@ impl Connection {
         require(
             shared
                 .memory
-                .maybe_take(self.account, fields.size(), Purpose::Continue),
+                .maybe_take(stream.account, fields.size(), Purpose::Continue),
             Reason::NoMemory,
         )?;
         stream.charged += fields.size();

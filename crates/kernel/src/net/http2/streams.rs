@@ -9,6 +9,7 @@ use crate::net::packet::Endpoint;
 use crate::net::stream::{ConnectError, StreamId, StreamState, Streams};
 use crate::net::tls::{Alpn, Protection};
 use alloc::boxed::Box;
+use core::net::IpAddr;
 
 /// The slot in a stream's id is the serial number of its connection. No layer below has slots in this range.
 const SERIALS: core::ops::Range<u32> = 1 << 30..1 << 31;
@@ -179,6 +180,16 @@ impl<'a> Http2Streams<'a> {
         Ok(serial)
     }
 
+    fn streams_to(&self, remote: Endpoint) -> usize {
+        let own = self
+            .http2
+            .to_servers
+            .iter()
+            .filter(|(_, to)| **to == remote);
+        let connections = own.filter_map(|(serial, _)| self.http2.connections.get(serial));
+        connections.map(|it| it.streams.len()).sum()
+    }
+
     fn find(&self, id: StreamId) -> Option<(&Connection, &Stream)> {
         let connection = self.http2.connections.get(&(id.slot() as u32))?;
         Some((connection, connection.streams.get(&id.generation())?))
@@ -259,14 +270,23 @@ impl Streams for Http2Streams<'_> {
         &mut self,
         remote: Endpoint,
         protection: &Protection,
+        client: Option<IpAddr>,
     ) -> Result<StreamId, ConnectError> {
         const BYTES: usize = STREAM_BYTES + WINDOW_FIRST;
         let account = Account::Server(Client::of(remote.address), remote.port);
+        // A server that never answers must leave memory for others, however many clients ask it.
+        if self.streams_to(remote) * BYTES > 3 * self.http2.shared.memory.free() {
+            self.http2.shared.counters.out_of_memory += 1;
+            return Err(ConnectError::Full);
+        }
         let serial = self.connection_to(remote, protection, account)?;
+        let account = client.map_or(account, |it| Account::Client(Client::of(it)));
         self.reserve(account, BYTES)?;
         self.http2.shared.counters.streams_opened += 1;
         let connection = self.http2.connections.get_mut(&serial);
-        let (key, stream) = connection.ok_or(ConnectError::Full)?.add_stream(BYTES);
+        let (key, stream) = connection
+            .ok_or(ConnectError::Full)?
+            .add_stream(account, BYTES);
         stream.request.is_https = matches!(protection, Protection::Tls(_));
         Ok(StreamId::new(serial, key))
     }

@@ -164,6 +164,17 @@ fn one_address_gets_half_of_the_memory_and_others_are_served() {
 }
 
 #[test]
+fn neither_a_client_that_never_reads_nor_a_server_that_never_answers_locks_others_out() {
+    let mut rig = Rig::new();
+    while rig.connect_for(1, PORT).is_some() {}
+    assert!(rig.connect_for(2, PORT).is_some());
+    for host in 2..100 {
+        while rig.connect_for(host, PORT).is_some() {}
+    }
+    assert!(rig.connect_for(100, PORT + 1).is_some());
+}
+
+#[test]
 fn random_frames_cause_no_panic_and_no_leak() {
     let usual = [
         (HEADERS, block(POST)),

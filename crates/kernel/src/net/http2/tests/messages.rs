@@ -44,6 +44,15 @@ fn both_messages_are_translated_with_their_trailers_even_byte_by_byte() {
 }
 
 #[test]
+fn a_short_body_gives_its_window_back() {
+    let mut rig = Rig::server();
+    rig.headers(1, 0, POST);
+    let before = rig.memory();
+    rig.send(DATA, END_STREAM, 1, b"call");
+    assert_eq!(before - rig.memory(), WINDOW_FIRST - 4);
+}
+
+#[test]
 fn a_window_that_has_shrunk_below_zero_must_be_filled_first() {
     let mut rig = Rig::server();
     let id = rig.headers(1, END_STREAM, GET).expect("a request");
@@ -115,6 +124,15 @@ fn after_goaway_old_requests_finish_and_new_ones_get_another_connection() {
         rig.read(old)
             .ends_with("close\r\n\r\nno chunks for HTTP/1.0")
     );
+    rig.connect();
+    assert_eq!(rig.http2.connections(), 2);
+}
+
+#[test]
+fn a_connection_that_has_gone_silent_gets_no_more_requests() {
+    let (mut rig, [first, _]) = Rig::client([PLAIN_GET; 2]);
+    rig.now = rig.now + Duration::from_secs(15);
+    rig.above().release(first);
     rig.connect();
     assert_eq!(rig.http2.connections(), 2);
 }

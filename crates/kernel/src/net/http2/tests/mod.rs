@@ -10,6 +10,7 @@ use crate::base::time::Instant;
 use crate::net::packet::Endpoint;
 use crate::net::stream::memory::MemoryStreams;
 use crate::net::stream::{StreamId, Streams};
+use crate::net::tls::Protection;
 use std::string::String;
 use std::vec::Vec;
 
@@ -88,11 +89,18 @@ impl Rig {
     }
 
     fn connect(&mut self) -> StreamId {
+        self.connect_for(1, PORT).expect("there is room")
+    }
+
+    fn connect_for(&mut self, host: u8, port: u16) -> Option<StreamId> {
         let server = Endpoint {
             address: [10, 0, 0, 9].into(),
-            port: PORT,
+            port,
         };
-        self.above().connect_http2(server).expect("there is room")
+        let client = Some([10, 0, 0, host].into());
+        self.above()
+            .connect_http2(server, &Protection::None, client)
+            .ok()
     }
 
     fn shake_hands(&mut self) {
