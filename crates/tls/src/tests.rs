@@ -1,4 +1,4 @@
-//! Both sides of a connection in memory. Other implementations are tested in QEMU.
+//! Tests with both sides of a connection in memory.
 
 use crate::*;
 use std::sync::LazyLock;

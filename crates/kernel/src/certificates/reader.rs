@@ -1,4 +1,4 @@
-//! Reads the directory `tls`, and saves the secret of a single node's authority.
+//! Reads the directory `tls`, and saves a single node's secret there.
 
 use super::{TLS_FILES_BYTES_MAX, TLS_FILES_MAX};
 use crate::base::digest::Hex;

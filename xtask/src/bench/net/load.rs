@@ -32,7 +32,7 @@ const LOST_AFTER: Duration = Duration::from_millis(200);
 
 pub const HTTP_CONNECTIONS: usize = 16;
 pub const HTTP_SECONDS: u64 = 3;
-const HANDSHAKES: u32 = 480;
+const HANDSHAKES_AT_ONCE: u32 = 64;
 
 fn connect(address: Ipv4Addr, port: u16) -> anyhow::Result<TcpStream> {
     let stream = TcpStream::connect_timeout(&(address, port).into(), CONNECT_WITHIN)
@@ -194,24 +194,20 @@ pub fn ask_url(namespace: &Namespace, url: &str) -> anyhow::Result<Report> {
     })
 }
 
-/// Each request has a new connection with a full handshake; `wrk` would resume sessions. Only the rate is measured.
+/// Each request has a new connection with a full handshake. Only the rate is measured.
 pub fn shake_hands(namespace: &Namespace, url: &str) -> anyhow::Result<Report> {
-    let mut h2load = namespace.command("h2load")?;
-    h2load.args([
-        "--h1",
-        "-HConnection: close",
-        &format!("-c{HTTP_CONNECTIONS}"),
-        &format!("-n{HANDSHAKES}"),
-        url,
-    ]);
-    let began = Instant::now();
-    let said = process::ask(&mut h2load, Deadline::after(2 * SILENCE_MAX))?.stdout;
-    ensure!(
-        said.contains(&format!(" {HANDSHAKES} 2xx")),
-        "h2load: {said}"
-    );
+    let (began, mut done) = (Instant::now(), 0);
+    let count = HANDSHAKES_AT_ONCE.to_string();
+    // Clients that connect a second time resume their session, so each round has new ones.
+    while began.elapsed().as_secs() < HTTP_SECONDS {
+        let mut h2load = namespace.command("h2load")?;
+        h2load.args(["--h1", "-c", &count, "-n", &count, url]);
+        let said = process::ask(&mut h2load, Deadline::after(SILENCE_MAX))?.stdout;
+        ensure!(said.contains(&format!(" {count} 2xx")), "h2load: {said}");
+        done += HANDSHAKES_AT_ONCE;
+    }
     Ok(Report {
-        per_second: f64::from(HANDSHAKES) / began.elapsed().as_secs_f64(),
+        per_second: f64::from(done) / began.elapsed().as_secs_f64(),
         p50: f64::NAN,
         p99: f64::NAN,
     })
