@@ -145,7 +145,9 @@ fn check_certificates(lab: &Lab, guest: &mut Guest) -> anyhow::Result<()> {
         .iter()
         .flat_map(|(name, ..)| [format!("{name}.crt"), format!("{name}.key")]);
     for file in files.chain(["roots.pem".into()]) {
-        guest.ask(&format!("net fetch http://{HOST}:9000/{file} -o tls/{file}"))?;
+        guest.ask(&format!(
+            "net fetch http://{HOST}:9000/{file} -o tls/{file}"
+        ))?;
     }
     guest.ask("tls reload")?;
     // The certificate that was loaded stays in use.
