@@ -10,6 +10,7 @@ use crate::base::fixed::{Queue, Table};
 use crate::base::metric::Usage;
 use crate::base::time::{Duration, Instant};
 use crate::net::carrier::{Carrier, OwnMemory};
+use alloc::boxed::Box;
 
 /// The sender gives a message up earlier.
 const PATIENCE: Duration = Duration::from_secs(2);
@@ -18,8 +19,8 @@ pub struct Arrivals {
     memory: OwnMemory,
     /// Only long ones stay here, so there is always a place for a short one.
     parts: Table<Incomplete, { CLUSTER_LONG_MESSAGES_MAX + 1 }>,
-    /// By channel.
-    inboxes: [Queue<Arrival, CLUSTER_INBOX_MAX>; Channel::ALL.len()],
+    /// By channel; together they would not fit on the stack.
+    inboxes: [Box<Queue<Arrival, CLUSTER_INBOX_MAX>>; Channel::ALL.len()],
     /// What the last `take` has shown.
     taken: Option<Carrier>,
     refused: u64,
