@@ -1,4 +1,4 @@
-//! CGI 1.1 (RFC 3875): a request as variables, and a program's output as a response.
+//! CGI 1.1 (RFC 3875): requests become variables, output becomes a response.
 
 use crate::limits::HTTP_HEADERS_MAX;
 use crate::net::http::{Problem, RequestHead, Status};

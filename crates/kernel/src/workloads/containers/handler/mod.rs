@@ -1,4 +1,4 @@
-//! HTTP handlers: the node speaks HTTP, and runs a new instance of the program for each request.
+//! HTTP handlers: a new instance of the program answers each request.
 //!
 //! To the rest of the subsystem a handler is a server like any other. One instance runs at a time, so the container's
 //! limits hold as they are. Requests and responses are buffered whole, so no instance waits for a slow client.
