@@ -34,6 +34,9 @@ const SERVICES: [(&str, u16, &str); 7] = [
 #[test]
 fn stock_clients_reach_stock_servers_in_every_protocol() -> anyhow::Result<()> {
     let lab = Lab::new()?;
+    // When its socket is full, curl 7.88 may send a part of an HTTP/2 upload twice.
+    let send_buffers = "4096 4194304 4194304";
+    lab.within(|| Ok(fs::write("/proc/sys/net/ipv4/tcp_wmem", send_buffers)?))?;
     let _servers = start_servers(&lab)?;
     let mut guest = start_node(&lab)?;
     for version in ["--http1.1", HTTP2] {
