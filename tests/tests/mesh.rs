@@ -12,7 +12,7 @@ use rayos_tests::lab::{GUEST, HOST, Lab};
 use rayos_tests::{form, poll};
 use xtask::qemu::devices::{Device, Role};
 
-const PROGRAMS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/mesh");
+const PROGRAMS: &str = "mesh";
 /// The one for which the system's packages are installed.
 const PYTHON: &str = "/usr/bin/python3";
 const WITHIN: Duration = Duration::from_secs(60);
@@ -74,7 +74,8 @@ fn stock_clients_reach_stock_servers_in_every_protocol() -> anyhow::Result<()> {
 fn start_servers(lab: &Lab) -> anyhow::Result<[Server; 3]> {
     let files = lab.scratch().path().display().to_string();
     fs::write(format!("{files}/large"), large_text())?;
-    let configuration = format!("{PROGRAMS}/nginx.conf");
+    let configuration = format!("{files}/nginx.conf");
+    fs::copy(format!("{PROGRAMS}/nginx.conf"), &configuration)?;
     Ok([
         Server::start(lab, "nginx", "nginx", ["-p", &files, "-c", &configuration])?,
         Server::start(lab, "node", "node", [format!("{PROGRAMS}/server.mjs")])?,

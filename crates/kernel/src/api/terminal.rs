@@ -1,4 +1,4 @@
-//! Terminals: WebSockets on which each message is a command, answered with its report.
+//! Terminals: WebSockets that answer each command with its report.
 //!
 //! Limits: `TERMINALS_MAX`, all with the token. A terminal has a worker only while a command runs.
 

@@ -1,4 +1,4 @@
-//! One HTTP/2 connection, as server or as client, and its streams from start to end.
+//! One HTTP/2 connection, as server or as client, and its streams.
 //!
 //! A stream has a `key` in the id that the layer above knows, and a `number` on the wire. They differ because a client
 //! must number its streams in the order in which it sends their heads.

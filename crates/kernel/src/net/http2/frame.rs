@@ -1,4 +1,4 @@
-//! Frames on the wire (RFC 9113, 4 and 6), and the errors that end a stream or a connection.
+//! HTTP/2 frames and error codes (RFC 9113, 4 to 7).
 
 use super::Counters;
 use alloc::vec::Vec;

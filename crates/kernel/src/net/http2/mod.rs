@@ -1,4 +1,4 @@
-//! HTTP/2 (RFC 9113) as a layer over `Streams`, for servers and clients that speak HTTP/1.1.
+//! HTTP/2 (RFC 9113) as a layer over `Streams`, for users of HTTP/1.1.
 //!
 //! Each HTTP/2 stream appears above as a connection of its own that carries one HTTP/1.1 request and its response, with
 //! trailers behind the last chunk. Connections that do not start with the preface pass through untouched.

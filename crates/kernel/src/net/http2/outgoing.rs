@@ -1,4 +1,4 @@
-//! The message that a stream sends: reads it as HTTP/1.1 and splits it into header blocks and data.
+//! Splits an HTTP/1.1 message into the header blocks and data to send.
 //!
 //! Only an incomplete head or incomplete trailers are buffered. Data that may not be sent yet stays with the writer.
 

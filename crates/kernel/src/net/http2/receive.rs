@@ -1,4 +1,4 @@
-//! What each received frame does to a connection, and how much work a peer may cause without making progress.
+//! Handles received frames, and limits the work that a peer can cause.
 //!
 //! An `Err` of an `on_` function ends the connection; one of a `take_` function ends only the stream.
 

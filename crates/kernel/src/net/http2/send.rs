@@ -1,4 +1,4 @@
-//! Which stream may send how much: flow control, the room in the transport, and fair turns.
+//! Decides which stream may send how much: flow control and fair turns.
 
 use super::Shared;
 use super::connection::{Connection, Stream};

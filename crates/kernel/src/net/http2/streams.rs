@@ -1,4 +1,4 @@
-//! The streams of all HTTP/2 connections, side by side with the plain connections below.
+//! Presents HTTP/2 streams side by side with the plain connections below.
 
 use super::connection::{CONNECTION_BYTES, Connection, Role, STREAM_BYTES, Stream, WINDOW_FIRST};
 use super::memory::{Account, Purpose};
