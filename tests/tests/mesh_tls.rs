@@ -10,7 +10,6 @@ use rayos_tests::lab::{GUEST, HOST, Lab};
 
 use crate::tls::shell;
 
-const TESTS: &str = env!("CARGO_MANIFEST_DIR");
 const WITHIN: Duration = Duration::from_secs(60);
 
 pub fn check(lab: &Lab, guest: &mut Guest) -> anyhow::Result<()> {
@@ -35,7 +34,7 @@ pub fn check(lab: &Lab, guest: &mut Guest) -> anyhow::Result<()> {
     }
     shell(
         lab,
-        &format!("/usr/bin/python3 {TESTS}/mesh/client.py {GUEST}:8443 ca.pem"),
+        &format!("/usr/bin/python3 $tests/mesh/client.py {GUEST}:8443 ca.pem"),
     )?;
     for (path, count) in [("", 2000), ("large", 16)] {
         let said = shell(
@@ -61,12 +60,7 @@ fn curl(lab: &Lab, service: &str, rest: &str) -> anyhow::Result<String> {
 /// HTTP/2 over TLS from the node to an instance.
 fn check_instance(lab: &Lab, guest: &mut Guest) -> anyhow::Result<()> {
     let files = lab.scratch().path().display().to_string();
-    let mut server = Server::start(
-        lab,
-        "secure",
-        "node",
-        [format!("{TESTS}/tls/http2.mjs"), files],
-    )?;
+    let mut server = Server::start(lab, "secure", "node", ["tls/http2.mjs".into(), files])?;
     server.expect("listening", WITHIN)?;
     guest.ask(&format!(
         "net fetch http://{HOST}:9001/roots.pem -o tls/roots.pem"
@@ -84,10 +78,7 @@ fn check_instance(lab: &Lab, guest: &mut Guest) -> anyhow::Result<()> {
 }
 
 fn check_browser(lab: &Lab) -> anyhow::Result<()> {
-    shell(
-        lab,
-        &format!("cp {TESTS}/tls/page.html tls.html; mkdir -p .pki/nssdb"),
-    )?;
+    shell(lab, "cp $tests/tls/page.html tls.html; mkdir -p .pki/nssdb")?;
     shell(lab, "certutil -d .pki/nssdb -A -n rayos -t C,, -i ca.pem")?;
     let arguments = [
         &format!("HOME={}", lab.scratch().path().display()),

@@ -13,7 +13,6 @@ use xtask::deadline::Deadline;
 use xtask::process;
 use xtask::qemu::devices::{Device, Role};
 
-const PROGRAMS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tls");
 const TOKEN: &str = "correct-horse-battery";
 const WITHIN: Duration = Duration::from_secs(60);
 const SCAN_WITHIN: Duration = Duration::from_secs(600);
@@ -30,12 +29,7 @@ fn other_implementations_and_hostile_clients_get_the_right_answers() -> anyhow::
     let lab = Lab::new()?;
     make_files(&lab)?;
     let files = lab.scratch().path().display().to_string();
-    let mut server = Server::start(
-        &lab,
-        "python",
-        "python3",
-        [format!("{PROGRAMS}/server.py"), files],
-    )?;
+    let mut server = Server::start(&lab, "python", "python3", ["tls/server.py".into(), files])?;
     let image = lab.scratch().path().join("disk.img");
     File::create(&image)?.set_len(64 << 20)?;
     let shape = lab
@@ -58,7 +52,7 @@ fn other_implementations_and_hostile_clients_get_the_right_answers() -> anyhow::
     check_proxies(&lab, &mut guest)?;
     shell(
         &lab,
-        &format!("python3 {PROGRAMS}/client.py {GUEST} ca.pem {TOKEN}"),
+        &format!("python3 $tests/tls/client.py {GUEST} ca.pem {TOKEN}"),
     )?;
     scan(&lab)?;
     let report = guest.ask("tls")?;
@@ -73,14 +67,14 @@ fn other_implementations_and_hostile_clients_get_the_right_answers() -> anyhow::
     guest.is_well()
 }
 
-/// Runs a line in the directory with the files.
+/// Runs a line in the directory with the files; `$tests` is the directory of this package.
 pub fn shell(lab: &Lab, line: &str) -> anyhow::Result<String> {
     let files = lab.scratch().path().display();
     lab.run(
         "sh",
         &[
             "-ec",
-            &format!("cd '{files}'; export no_proxy='*'; exec 2>&1; {line}"),
+            &format!("tests=$PWD; cd '{files}'; export no_proxy='*'; exec 2>&1; {line}"),
         ],
     )
 }

@@ -57,8 +57,10 @@ where
     hmac::Hmac<D>: Clone + Send + Sync,
 {
     fn with_key(&self, key: &[u8]) -> Box<dyn Key> {
-        let mac = hmac::Hmac::<D>::new_from_slice(key);
-        Box::new(Keyed(mac.expect("HMAC takes keys of any length")))
+        let Ok(mac) = hmac::Hmac::<D>::new_from_slice(key) else {
+            unreachable!("HMAC takes keys of any length");
+        };
+        Box::new(Keyed(mac))
     }
 
     fn hash_output_len(&self) -> usize {

@@ -59,8 +59,10 @@ struct Keys<C>(C, Iv);
 
 impl<C: Cipher> Keys<C> {
     fn new(key: &AeadKey, iv: Iv) -> Box<Self> {
-        let cipher = C::new_from_slice(key.as_ref());
-        Box::new(Self(cipher.expect("rustls derives key_len bytes"), iv))
+        let Ok(cipher) = C::new_from_slice(key.as_ref()) else {
+            unreachable!("rustls derives key_len bytes");
+        };
+        Box::new(Self(cipher, iv))
     }
 }
 
