@@ -12,7 +12,9 @@ use xtask::suite::LONG_VARIABLE;
 
 const SEEN_WITHIN: Duration = Duration::from_secs(60);
 const PAGES: [&str; 3] = ["", "traces", "profile"];
-const MORE_PAGES: [&str; 5] = ["machine", "network", "security", "log", "limits"];
+const MORE_PAGES: [&str; 6] = [
+    "machine", "network", "services", "security", "log", "limits",
+];
 const METRICS_PORT: u16 = 9100;
 /// Of each node, one a second.
 const SCRAPES: f64 = 3.0;

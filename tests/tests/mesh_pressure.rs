@@ -34,14 +34,15 @@ fn the_mesh_serves_beside_idle_slow_and_silent_peers() -> anyhow::Result<()> {
     guest.ask("mesh register localhost 127.0.0.1:80")?;
     guest.ask(&format!("mesh register silent {HOST}:9001"))?;
     guest.ask("mesh set silent --check none")?;
+    // Before the crowd: when it hangs up, the tap drops frames.
+    names(&lab)?;
+    datagrams(&lab, &mut guest)?;
     lab.within(|| crowd(idle, slow))?;
     let heads = guest.ask("limits | where name=LONG_HEADS_BYTES_MAX")?;
     ensure!(
         *heads.column("limits", "refused")?[0] != 0,
         "long heads were not limited"
     );
-    names(&lab)?;
-    datagrams(&lab, &mut guest)?;
     guest.is_well()
 }
 

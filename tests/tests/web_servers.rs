@@ -194,7 +194,16 @@ fn twelve_servers_outlast_offenders_and_a_power_cut() -> anyhow::Result<()> {
         page,
     } in servers()
     {
-        node.run(&image, &name, &format!("--port {port} --restart {policy}"))?;
+        let handler = if image == "web-rs" {
+            "--handler cgi"
+        } else {
+            ""
+        };
+        node.run(
+            &image,
+            &name,
+            &format!("--port {port} --restart {policy} {handler}"),
+        )?;
         ensure!(node.curl(port, "/", &[])?.contains(&page), "{name}");
     }
     let mut least = f64::MAX;

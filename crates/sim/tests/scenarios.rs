@@ -1,4 +1,4 @@
-//! Every scenario, simulated; RAYOS_REWRITE=1 rewrites them, RAYOS_SCENARIO=WORD chooses by path.
+//! Every scenario, simulated; RAYOS_REWRITE=1 rewrites them, RAYOS_SCENARIO=WORD,WORD chooses by path.
 
 use rayos_sim::scenario::{self, Only, Scenario, SimTarget};
 use std::path::{Path, PathBuf};
@@ -10,7 +10,11 @@ fn every_scenario_gets_its_answers() {
     let mut failures = Vec::new();
     let files = scenario::files(Path::new("../..")).unwrap();
     assert!(!files.is_empty());
-    let is_chosen = |path: &PathBuf| path.to_string_lossy().contains(&chosen);
+    let is_chosen = |path: &PathBuf| {
+        chosen
+            .split(',')
+            .any(|word| path.to_string_lossy().contains(word))
+    };
     for path in files.into_iter().filter(is_chosen) {
         let name = path.file_name().unwrap().to_string_lossy().into_owned();
         let text = std::fs::read_to_string(&path).unwrap();

@@ -16,7 +16,7 @@ use crate::session::{Answer, Session};
 use crate::workspace::Scratch;
 
 /// Ports of the first node at the host's loopback and where they lead; later nodes have the next ones.
-const PORTS: [(u16, u16); 3] = [(8081, 80), (6379, 6379), (8001, 8000)];
+const PORTS: [(u16, u16); 4] = [(8081, 80), (6379, 6379), (8001, 8000), (8443, 8443)];
 /// Longer than one machine needs alone: they share the host's cores.
 const BOOT_WITHIN: Duration = Duration::from_secs(180);
 /// A sparse file. The data of the store may take a 256th of it.
@@ -189,7 +189,7 @@ impl Cluster {
         session.with_context(|| format!("node {number} is off"))
     }
 
-    /// The port of the host's loopback that leads to this port of a node: 80, 6379 or 8000.
+    /// The port of the host's loopback that leads to this port of a node: one of `PORTS`.
     pub fn port(&self, number: u8, guest_port: u16) -> Option<u16> {
         let node = &self.nodes[self.place(number).ok()?];
         let mut forwards = node.forwards.iter();

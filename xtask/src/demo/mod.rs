@@ -41,7 +41,7 @@ pub fn command(_: &Options) -> anyhow::Result<ExitCode> {
     Ok(Outcome::Success.into())
 }
 
-/// Plays all steps with this web server, and prints what each took. A request that fails in a planned step is an error.
+/// Plays all steps with this HTTP handler, and prints what each took. A request that fails in a planned step is an error.
 pub fn show(program: Vec<u8>) -> anyhow::Result<Cluster> {
     let began = Instant::now();
     let mut plan = Plan::new(3);
@@ -90,7 +90,9 @@ pub fn show(program: Vec<u8>) -> anyhow::Result<Cluster> {
 }
 
 fn run_line(service: &str) -> String {
-    format!("schedule run web --name {service} --expose 80 --memory 1M --replicas {REPLICAS}")
+    format!(
+        "schedule run web --name {service} --handler cgi --expose 80 --memory 1M --replicas {REPLICAS}"
+    )
 }
 
 struct Demo {

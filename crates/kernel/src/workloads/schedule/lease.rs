@@ -1,4 +1,4 @@
-//! Who is alive: every report carries a random beat through the replicated log.
+//! Who is alive: every report carries a random beat through the log.
 //!
 //! A node that finds its own beat in the log knows all plans before it, and has a lease that counts from when it *sent*
 //! the beat. Others count from when they *saw* it, and wait longer. So clocks need not agree; they only must not differ

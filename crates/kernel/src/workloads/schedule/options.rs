@@ -1,4 +1,4 @@
-//! The options of `schedule run`: the scheduler's own, and those of containers.
+//! The options of `schedule run`: the scheduler's, and those of containers.
 
 use super::SERVICE_OPTIONS_BYTES_MAX;
 use super::state::{Needs, Placement, Resources, Template};

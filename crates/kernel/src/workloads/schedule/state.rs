@@ -1,4 +1,4 @@
-//! What all nodes know: the wishes of people, the plan, and the nodes' reports.
+//! What all nodes know: people's wishes, the plan, and the nodes' reports.
 //!
 //! Each part has one kind of writer: commands write wishes, the leader writes the plan, every node its own report.
 

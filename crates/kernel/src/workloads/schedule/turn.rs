@@ -1,4 +1,4 @@
-//! The scheduler's turn: reads the store, follows the plan, reports, and plans.
+//! The scheduler's turn: reads the store, follows the plan, reports, plans.
 
 use super::agent::Agent;
 use super::images::Images;
