@@ -327,12 +327,17 @@ impl Machine for SimMachine {
         });
     }
 
+    /// Its allocations come from the host and are not counted.
+    fn heap_free_bytes(&self) -> u64 {
+        self.settings.memory_bytes / 8
+    }
+
     fn memory(&self, view: &mut MemoryView) {
         let total_bytes = self.settings.memory_bytes;
         *view = MemoryView {
             total_bytes,
             free_bytes: total_bytes,
-            heap_bytes: total_bytes / 8,
+            heap_bytes: self.heap_free_bytes(),
             ..MemoryView::default()
         };
         let _ = view.ranges.push(RangeView {

@@ -231,6 +231,10 @@ impl Machine for Metal {
         memory::view(view);
     }
 
+    fn heap_free_bytes(&self) -> u64 {
+        memory::heap::free_bytes()
+    }
+
     fn threads(&self, view: &mut ThreadsView) {
         sched::view(view, clock::now());
     }

@@ -1,53 +1,43 @@
-//! The kernel heap: small blocks by their sizes, large ones in a list.
+//! The kernel heap: a list for the boot's large tables, bins for all else.
 //!
-//! The list is searched from its beginning, which is quick as long as it is short. The store has hundreds of thousands
-//! of small blocks; they get large ones to share, and are found by their size, however many there are.
+//! The list is searched from its beginning, which is quick only as long as it is short. In the other part, blocks are
+//! found by their size, however many there are. Free neighbours merge there, so what a burst of small blocks has used
+//! serves large ones afterwards.
 
 use super::heap_samples::{on_allocated, on_freed, set_heap};
 use crate::base::metric::{Counter, Gauge};
 use crate::base::sync::IrqLock;
 use core::alloc::{GlobalAlloc, Layout};
-use core::fmt;
 use core::ptr::{NonNull, null_mut};
 use linked_list_allocator::Heap;
 use talc::base::Talc;
-use talc::base::binning::{Binning, DefaultBinning};
-use talc::source::Source;
+use talc::base::binning::DefaultBinning;
+use talc::source::Manual;
 
 const SMALL_BYTES_MAX: usize = 32 * 1024;
-/// What small blocks share; they keep it.
-const SHARED: Layout = match Layout::from_size_align(256 * 1024, 4096) {
-    Ok(layout) => layout,
-    Err(_) => panic!("a page is no alignment"),
-};
+/// Less than the large tables of the boot take, so that little of it stays unused.
+const LIST_BYTES_MAX: u64 = 4 << 20;
 
-struct Large(Heap);
-
-impl fmt::Debug for Large {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} of {} bytes used", self.0.used(), self.0.size())
-    }
-}
-
-// SAFETY: it takes memory from the list, never from the heap as a whole, which is locked meanwhile.
-unsafe impl Source for Large {
-    fn acquire<B: Binning>(small: &mut Talc<Self, B>, _: Layout) -> Result<(), ()> {
-        let place = small.source.0.allocate_first_fit(SHARED)?;
-        // SAFETY: the list hands out this block once, and it never comes back.
-        let end = unsafe { small.claim(place.as_ptr(), SHARED.size()) };
-        end.map(|_| ()).ok_or(())
-    }
+struct Parts {
+    list: Heap,
+    /// Their memory lies behind that of the list.
+    bins: Talc<Manual, DefaultBinning>,
 }
 
 struct KernelHeap {
-    heap: IrqLock<Talc<Large, DefaultBinning>>,
+    bytes: Gauge,
+    heap: IrqLock<Parts>,
     used: Gauge,
     refused: Counter,
 }
 
 #[global_allocator]
 static HEAP: KernelHeap = KernelHeap {
-    heap: IrqLock::new(Talc::new(Large(Heap::empty()))),
+    bytes: Gauge::new(),
+    heap: IrqLock::new(Parts {
+        list: Heap::empty(),
+        bins: Talc::new(Manual),
+    }),
     used: Gauge::new(),
     refused: Counter::new(),
 };
@@ -55,9 +45,20 @@ static HEAP: KernelHeap = KernelHeap {
 /// Sets the memory of the heap, once.
 pub(super) fn start(start: u64, bytes: u64) {
     set_heap(bytes);
-    // SAFETY: the area was mapped for the heap alone and stays so.
-    HEAP.heap
-        .with(|heap| unsafe { heap.source.0.init(start as *mut u8, bytes as usize) });
+    HEAP.bytes.rise(bytes);
+    let listed = LIST_BYTES_MAX.min(bytes / 4);
+    // SAFETY: the area was mapped for the heap alone and stays so, and the parts do not overlap.
+    let claimed = HEAP.heap.with(|parts| unsafe {
+        parts.list.init(start as *mut u8, listed as usize);
+        parts
+            .bins
+            .claim((start + listed) as *mut u8, (bytes - listed) as usize)
+    });
+    crate::invariant!(claimed.is_some(), "the heap is too small");
+}
+
+pub fn free_bytes() -> u64 {
+    HEAP.bytes.get().saturating_sub(HEAP.used.get())
 }
 
 /// Bytes in use, their maximum, and refused allocations.
@@ -65,20 +66,16 @@ pub(super) fn usage() -> (u64, u64, u64) {
     (HEAP.used.get(), HEAP.used.high_water(), HEAP.refused.get())
 }
 
-const fn is_small(layout: Layout) -> bool {
-    layout.size() <= SMALL_BYTES_MAX && layout.align() <= SMALL_BYTES_MAX
-}
-
-// SAFETY: both parts hand out each byte once; a layout always belongs to the same part, and the lock keeps calls apart.
+// SAFETY: both parts hand out each byte once; its address says which part a block is from, and the lock keeps calls apart.
 unsafe impl GlobalAlloc for KernelHeap {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        let place = self.heap.with(|heap| {
-            if is_small(layout) {
-                // SAFETY: by contract, the layout is not empty.
-                unsafe { heap.allocate(layout) }
-            } else {
-                heap.source.0.allocate_first_fit(layout).ok()
-            }
+        let place = self.heap.with(|parts| {
+            let is_large = layout.size() > SMALL_BYTES_MAX;
+            let listed = is_large.then(|| parts.list.allocate_first_fit(layout).ok());
+            // SAFETY: by contract, the layout is not empty.
+            listed
+                .flatten()
+                .or_else(|| unsafe { parts.bins.allocate(layout) })
         });
         match place {
             Some(place) => {
@@ -98,13 +95,13 @@ unsafe impl GlobalAlloc for KernelHeap {
             return;
         };
         on_freed(place.as_ptr() as u64);
-        self.heap.with(|heap| {
-            if is_small(layout) {
-                // SAFETY: by contract, `place` came from `alloc` with this layout, so from this part.
-                unsafe { heap.deallocate(place.as_ptr(), layout) }
+        self.heap.with(|parts| {
+            if place.as_ptr() >= parts.list.top() {
+                // SAFETY: by contract, `place` came from `alloc` with this layout, and it lies in this part.
+                unsafe { parts.bins.deallocate(place.as_ptr(), layout) }
             } else {
                 // SAFETY: as above.
-                unsafe { heap.source.0.deallocate(place, layout) }
+                unsafe { parts.list.deallocate(place, layout) }
             }
         });
         self.used.fall(layout.size() as u64);

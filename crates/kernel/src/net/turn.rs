@@ -64,6 +64,7 @@ impl Subsystem for Network {
 
     fn step(&mut self, around: &mut Around) {
         let now = around.now();
+        self.tls.spare_bytes = around.spare_bytes();
         Network::step(self, now, &mut around.machine, &mut around.handlers);
         if let Some(conflict) = self.take_conflict() {
             around.note(Level::Warn, "net", format_args!("{conflict}"));

@@ -29,6 +29,8 @@ use core::fmt;
 
 /// How long the power waits at most for what is not on the disk yet.
 const POWER_PATIENCE: Duration = Duration::from_secs(1);
+/// For allocations that cannot be refused, and for what fragmentation makes useless.
+const HEAP_RESERVE_BYTES: u64 = 2 << 20;
 
 pub struct Around {
     pub machine: Box<dyn Machine>,
@@ -114,6 +116,13 @@ impl Around {
 
     pub fn memory(&self) -> Box<MemoryView> {
         filled(|view| self.machine.memory(view))
+    }
+
+    /// What may still be taken of the heap for work that can be refused.
+    pub fn spare_bytes(&self) -> usize {
+        self.machine
+            .heap_free_bytes()
+            .saturating_sub(HEAP_RESERVE_BYTES) as usize
     }
 
     pub fn threads(&self) -> Box<ThreadsView> {

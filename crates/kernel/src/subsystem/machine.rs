@@ -67,6 +67,9 @@ pub trait Machine: Any {
     fn cpu(&self, view: &mut CpuView);
     fn interrupts(&self, view: &mut InterruptsView);
     fn memory(&self, view: &mut MemoryView);
+
+    /// Unlike `memory`, cheap enough for every tick.
+    fn heap_free_bytes(&self) -> u64;
     fn threads(&self, view: &mut ThreadsView);
     /// How full the machine's own bounded things are, by their names in `limits.rs`.
     fn usages(&self, _visit: &mut dyn FnMut(&Usage)) {}

@@ -129,6 +129,7 @@ impl Subsystem for Gateway {
             return;
         }
         let now = around.now();
+        self.http2.set_spare_bytes(around.spare_bytes());
         around.with(|network: &mut Network, around| {
             self.names.step(&self.registry, network, around);
             let outside = (&mut around.machine as _, &mut *around.handlers);

@@ -26,6 +26,8 @@ pub enum Purpose {
 
 pub struct Memory {
     limit: usize,
+    /// The limit for now; lower while the heap is short.
+    allowed: usize,
     used: usize,
     high_water: usize,
     accounts: BTreeMap<Account, usize>,
@@ -35,6 +37,7 @@ impl Memory {
     pub const fn new(limit: usize) -> Self {
         Self {
             limit,
+            allowed: limit,
             used: 0,
             high_water: 0,
             accounts: BTreeMap::new(),
@@ -45,7 +48,7 @@ impl Memory {
         let held = self.accounts.get(&account).unwrap_or(&0) + bytes;
         let free = self.free().saturating_sub(bytes);
         let is_granted = match purpose {
-            Purpose::Speed => self.used + bytes <= self.limit / 4,
+            Purpose::Speed => self.used + bytes <= self.allowed / 4,
             Purpose::Start => held <= free,
             Purpose::Continue => held <= 3 * free,
         };
@@ -58,7 +61,12 @@ impl Memory {
     }
 
     pub const fn free(&self) -> usize {
-        self.limit - self.used
+        self.allowed.saturating_sub(self.used)
+    }
+
+    /// What is promised here may not be allocated yet, so all of it has to fit into what the heap can spare.
+    pub fn set_spare(&mut self, bytes: usize) {
+        self.allowed = self.limit.min(bytes);
     }
 
     pub fn give_back(&mut self, account: Account, bytes: usize) {

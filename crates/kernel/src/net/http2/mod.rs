@@ -129,6 +129,10 @@ impl Http2 {
         }
     }
 
+    pub fn set_spare_bytes(&mut self, bytes: usize) {
+        self.shared.memory.set_spare(bytes);
+    }
+
     pub fn connections(&self) -> usize {
         self.by_transport.len()
     }

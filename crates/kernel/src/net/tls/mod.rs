@@ -105,6 +105,8 @@ pub struct Tls {
     tick: Tick,
     sweep_at: Instant,
     bytes_max: usize,
+    /// Of the heap, in this tick.
+    pub(super) spare_bytes: usize,
 }
 
 /// The work of the current tick.

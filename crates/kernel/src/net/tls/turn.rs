@@ -15,6 +15,9 @@ const LINKS_A_STEP: usize = 128;
 /// How often deadlines are looked at.
 const SWEEP_PERIOD: Duration = Duration::from_secs(1);
 
+/// Even a node with a full heap takes a few connections, so that it can be administered.
+const BYTES_LEAST: usize = 256 << 10;
+
 impl Tls {
     /// Runs before the services do.
     pub fn step(&mut self, now: Instant, tcp: &mut Tcp) {
@@ -39,8 +42,9 @@ impl Tls {
             self.settle(id, served, tcp);
             self.tell_owner(id, tcp);
         }
-        if self.links.bytes() > self.bytes_max {
-            self.evict(tcp);
+        let allowed = self.bytes_max.min(self.spare_bytes + BYTES_LEAST);
+        if self.links.bytes() > allowed {
+            self.evict(allowed, tcp);
         }
         if self.links.count() > 0 && now >= self.sweep_at {
             self.sweep(now, tcp);
@@ -89,10 +93,10 @@ impl Tls {
         let is_wanted = link.service.patience.is_none() || !link.plain().is_empty();
         match (link.owner, link.state()) {
             (_, StreamState::Connecting) => {}
+            (Owner::User(_), _) if link.is_in_news => {}
             (Owner::User(audience), _) => {
-                if !core::mem::replace(&mut link.is_in_news, true) {
-                    self.news[usize::from(audience)].push_back(id);
-                }
+                link.is_in_news = true;
+                self.news[usize::from(audience)].push_back(id);
             }
             (_, StreamState::Gone) => self.remove(id, tcp),
             (Owner::Nobody, _) if link.buffers.outgoing.is_empty() => self.remove(id, tcp),
@@ -214,7 +218,7 @@ impl Tls {
 
     /// Frees an eighth of the memory. The address that holds the most pays first: with its handshakes, then with what
     /// has held the most for the longest without progress.
-    fn evict(&mut self, tcp: &mut Tcp) {
+    fn evict(&mut self, allowed: usize, tcp: &mut Tcp) {
         let mut held = BTreeMap::<Client, usize>::new();
         for link in self.links.iter() {
             *held.entry(Client::of(link.peer.address)).or_default() += link.bytes();
@@ -234,7 +238,7 @@ impl Tls {
             .filter(|it| !matches!(it.stage, Stage::Failed(_)));
         let mut weighed: Vec<_> = links.map(|it| (weigh(it), it.id)).collect();
         weighed.sort_unstable();
-        while self.links.bytes() > self.bytes_max / 8 * 7
+        while self.links.bytes() > allowed / 8 * 7
             && let Some((_, id)) = weighed.pop()
         {
             self.counters.evicted += 1;

@@ -38,6 +38,11 @@ pub struct Memory {
 }
 
 impl Memory {
+    /// Is there a change whose writing can begin?
+    pub const fn is_due(&self) -> bool {
+        self.is_changed && self.is_known && self.leaving.is_none()
+    }
+
     /// A record of the log; its first bytes are the part's number and how many there are.
     fn learn(&mut self, record: &[u8]) {
         let [number, count, part @ ..] = record else {

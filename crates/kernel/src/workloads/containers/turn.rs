@@ -123,6 +123,14 @@ impl Containers {
         let container = &mut self.all[index];
         let settings = &container.settings;
         container.reserved_bytes = settings.fit(program.memory_bytes(), free)?;
+        let in_heap = if program.is_compiled() {
+            0
+        } else {
+            program.memory_bytes()
+        };
+        if around.spare_bytes() <= in_heap {
+            return Err("the node is short of memory; see mem".into());
+        }
         let instance = instance(around, container, &program, &self.secrets)?;
         if container.has_ports {
             return Ok(instance);
@@ -379,7 +387,7 @@ impl Subsystem for Containers {
     }
 
     fn next_deadline(&self, around: &Around) -> Option<Instant> {
-        if self.is_loader_wanted(around) {
+        if self.is_loader_wanted(around) || (self.memory.is_due() && !self.is_remembered(around)) {
             return Some(Instant::ZERO);
         }
         let loader = self.loader.as_ref().and_then(Loader::next_deadline);
