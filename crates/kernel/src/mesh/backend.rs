@@ -63,6 +63,8 @@ counters! {
         refused,
         /// Connections that a back end has broken off.
         broken,
+        /// Answers of an instance with a status of 5xx.
+        server_errors,
         /// Bytes from clients to a back end.
         sent_bytes,
         /// Bytes from a back end to clients.

@@ -79,7 +79,7 @@ pub fn metrics<G: Groups>(
             it.rate.per_s(around.now()),
             counters.latency.per_mille(500),
             counters.latency.per_mille(990),
-            counters.refused + counters.broken
+            counters.refused + counters.broken + counters.server_errors
         });
     }
     Ok(())

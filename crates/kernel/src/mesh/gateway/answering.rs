@@ -47,6 +47,8 @@ impl Session {
         }
         if let Some(service) = self.service(around.registry) {
             if let Some(backend) = service.group.get(link.backend) {
+                backend.counters.server_errors += u64::from(answer.status >= 500);
+                service.counters.errors += u64::from(answer.status >= 500);
                 backend.counters.requests += 1;
                 backend.counters.latency.add(took);
                 backend.rate.add(now);

@@ -211,7 +211,7 @@ fn set(call: &Call<'_>, _: &mut Around, _: &mut Report) -> Result<Then, Failure>
     Ok(write(
         &field,
         Some(&options.join(" ")),
-        alloc::format!("set {name}"),
+        alloc::format!("replaced all options of {name}"),
     ))
 }
 

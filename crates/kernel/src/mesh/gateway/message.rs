@@ -18,12 +18,15 @@ type Headers<'a> = Few<Header<'a>, HTTP_HEADERS_MAX>;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Refusal(pub Status, pub &'static str);
 
+const HOPS_MAX: usize = 8;
 const MALFORMED: Refusal = Refusal(Status::BAD_REQUEST, "this is not a valid HTTP/1.x request");
 const BAD_LENGTH: Refusal = Refusal(Status::BAD_REQUEST, "the length of the body is ambiguous");
 const TOO_LONG: Refusal = Refusal(
     Status::HEADERS_TOO_LARGE,
     "the headers are longer than 8192 bytes, or more than 64",
 );
+pub const LONG_ANSWER: &str =
+    "the headers of the answer are longer than 8192 bytes, or more than 64";
 
 pub struct Request<'a> {
     pub method: &'a str,
@@ -105,6 +108,16 @@ impl<'a> Request<'a> {
         headers
             .extend_from_slice(parsed.headers)
             .map_err(|_| TOO_LONG)?;
+        // Every node on the way adds one.
+        let hops = headers
+            .iter()
+            .filter(|it| it.name.eq_ignore_ascii_case("x-forwarded-for"));
+        if hops.count() >= HOPS_MAX {
+            return Err(Refusal(
+                Status::BAD_GATEWAY,
+                "loop detected: the request has passed too many proxies",
+            ));
+        }
         let is_version_1_1 = parsed.version == Some(1);
         if fields.is_chunked && !is_version_1_1 {
             // Chunks are unknown to HTTP/1.0: a server may take them for the next request (RFC 9112, 6.1).
@@ -218,7 +231,8 @@ impl<'a> Response<'a> {
         let length = match parsed.parse(bytes) {
             Ok(Parsed::Complete(length)) => length,
             Ok(Parsed::Partial) if bytes.len() < HTTP_HEADER_BYTES_MAX => return Ok(None),
-            _ => return Err(MALFORMED),
+            Ok(Parsed::Partial) | Err(httparse::Error::TooManyHeaders) => return Err(LONG_ANSWER),
+            Err(_) => return Err(MALFORMED),
         };
         let status = parsed.code.ok_or(MALFORMED)?;
         let fields = Fields::read(parsed.headers).ok_or(MALFORMED)?;
@@ -270,6 +284,8 @@ fn write_headers(headers: &[Header<'_>], upgrades: bool, out: &mut Vec<u8>) {
         };
         let stays = OF_CONNECTION.into_iter().any(is)
             || (headers.iter().filter(connection).any(is_named) && !OF_MESSAGE.into_iter().any(is))
+            // Only this node knows how the client has connected.
+|| is("x-forwarded-proto")
             || is("upgrade");
         if !stays || (upgrades && is("upgrade")) {
             out.extend_from_slice(header.name.as_bytes());

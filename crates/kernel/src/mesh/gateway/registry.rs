@@ -8,7 +8,7 @@ use super::asked::Asked;
 use super::instance::{INSTANCE_OPTIONS, Instance};
 use super::message::{Refusal, Request};
 use super::mirror::Copies;
-use super::routes::{Facts, Route};
+use super::routes::{Facts, Route, normalized};
 use super::service::{Diversion, Service};
 use super::{INSTANCES_MAX, ROUTES_MAX, SERVICES_MAX};
 use crate::base::membership::Region;
@@ -25,7 +25,7 @@ use core::net::{IpAddr, SocketAddr};
 
 const NO_SERVICE: Refusal = Refusal(
     Status::NOT_FOUND,
-    "no service or route of the mesh is for this host and path",
+    "no route matches; name a service in the Host header",
 );
 const LIMITED: Refusal = Refusal(
     Status::TOO_MANY_REQUESTS,
@@ -35,17 +35,17 @@ const LIMITED: Refusal = Refusal(
 pub const ROUTE_OPTIONS: &[Choice<Route>] = &[
     Choice {
         name: "--host",
-        expected: "a host without its port",
+        expected: "a host without port or wildcard",
         set: |route, word| {
             route.host = word.into();
-            (!word.is_empty() && !word.contains([':', '/'])).then_some(())
+            (!word.is_empty() && !word.contains([':', '/', '*'])).then_some(())
         },
     },
     Choice {
         name: "--path",
         expected: "a path prefix, such as /api",
         set: |route, word| {
-            route.path = word.into();
+            route.path = normalized(word).into();
             word.starts_with('/').then_some(())
         },
     },

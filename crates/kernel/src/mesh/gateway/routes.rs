@@ -5,7 +5,10 @@
 
 use crate::base::prng::Prng;
 use crate::mesh::algorithm::by_share;
+use crate::net::http::unescape;
+use alloc::borrow::Cow;
 use alloc::boxed::Box;
+use alloc::string::String;
 use alloc::vec::Vec;
 
 /// What names of services end in.
@@ -14,8 +17,8 @@ pub const DOMAIN: &str = ".mesh";
 /// What is known of a request.
 pub struct Facts<'a> {
     host: &'a str,
-    /// Without the query.
-    path: &'a str,
+    /// Normalized, and without the query.
+    path: Cow<'a, str>,
     header: &'a dyn Fn(&str) -> Option<&'a [u8]>,
 }
 
@@ -28,7 +31,7 @@ impl<'a> Facts<'a> {
     ) -> Self {
         Self {
             host,
-            path: target.split('?').next().unwrap_or_default(),
+            path: normalized(target.split(['?', '#']).next().unwrap_or_default()),
             header,
         }
     }
@@ -43,6 +46,23 @@ impl<'a> Facts<'a> {
             .filter(|_| name.get(end..).is_some_and(is_ours));
         service.unwrap_or(name)
     }
+}
+
+/// As servers understand it, so that another spelling cannot get around a route.
+pub fn normalized(path: &str) -> Cow<'_, str> {
+    let mut pairs = path.as_bytes().windows(2);
+    if !pairs.any(|pair| matches!(pair, [b'%', _] | [b'/', b'/' | b'.'])) {
+        return path.into();
+    }
+    let (bytes, mut plain) = (unescape(path), String::new());
+    for part in String::from_utf8_lossy(&bytes).split('/') {
+        match part {
+            "" | "." => {}
+            ".." => plain.truncate(plain.rfind('/').unwrap_or(0)),
+            part => plain.extend(["/", part]),
+        }
+    }
+    plain.into()
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -118,6 +138,9 @@ mod tests {
         );
         assert_eq!(mismatch(route("a", "/", &[]), "/"), Some("other host"));
         assert_eq!(mismatch(route("", "/", &[("x-beta", "1")]), "/"), None);
+        for path in ["/%61pi", "//api", "/x/../api", "/../api/./%", "/api%2fv1"] {
+            assert_eq!(mismatch(route("", "/api", &[]), path), None, "{path}");
+        }
         let other = route("", "/", &[("x-beta", "2")]);
         assert_eq!(mismatch(other, "/"), Some("other headers"));
     }

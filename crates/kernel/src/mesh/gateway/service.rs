@@ -14,7 +14,7 @@ counters! {
         requests,
         /// Requests that were sent to another instance, because the first one failed.
         retries,
-        /// Requests that the node has answered with an error itself.
+        /// Requests that got an error of the node, or a status of 5xx.
         errors,
         /// Requests beyond the limit of a service.
         limited,

@@ -6,7 +6,7 @@
 use super::asked::Asked;
 use super::body::Body;
 use super::idle::Idle;
-use super::message::{Refusal, Request, Response, read_head};
+use super::message::{LONG_ANSWER, Refusal, Request, Response, read_head};
 use super::registry::Registry;
 use super::service::Service;
 use crate::base::time::{Duration, Instant};
@@ -337,6 +337,13 @@ impl Session {
             Ok(Some(answer)) => {
                 self.heard.clear();
                 self.on_head(link, answer, around, streams);
+                return None;
+            }
+            // That is this node's limit, and no reason to distrust the instance.
+            Err(LONG_ANSWER) => {
+                service.counters.errors += 1;
+                self.let_go(link, around, streams);
+                self.refuse(Refusal(Status::BAD_GATEWAY, LONG_ANSWER));
                 return None;
             }
             Err(why) => why,

@@ -333,3 +333,20 @@ fn the_canary_of_a_service_gets_its_share() {
     // A chi-square of 10.8, which chance exceeds once in a thousand times.
     assert!(canary.count().abs_diff(10_000) < 312);
 }
+
+#[test]
+fn a_client_can_neither_claim_tls_nor_open_a_breaker_with_long_answers() {
+    let mut lab = Lab::with(&[]);
+    for _ in 0..4 {
+        let client = lab.ask("GET / HTTP/1.1\r\nHost: web\r\nX-Forwarded-Proto: https\r\n\r\n");
+        let server = lab.server(1);
+        assert!(!lab.heard(server).contains("https"));
+        lab.say(
+            server,
+            &std::format!("HTTP/1.1 200 OK\r\n{}\r\n", "A: b\r\n".repeat(65)),
+        );
+        assert!(lab.heard(client).starts_with("HTTP/1.1 502 "));
+    }
+    let web = lab.gateway.registry.named("web").expect("it exists");
+    assert_eq!((web.group.healthy(lab.now), web.counters.errors), (1, 4));
+}
