@@ -6,10 +6,11 @@ use std::net::{IpAddr, TcpListener, TcpStream, UdpSocket};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use rayos_tests::form;
 use rayos_tests::lab::guest::Guest;
 use rayos_tests::lab::{GUEST, HOST, Lab};
+use rayos_tests::{form, poll};
 use xtask::qemu::devices::{Device, Role};
+use xtask::serve_once::serve_once_at;
 
 const MESH_PORT: u16 = 8000;
 const WITHIN: Duration = Duration::from_secs(30);
@@ -25,12 +26,7 @@ fn the_mesh_serves_beside_idle_slow_and_silent_peers() -> anyhow::Result<()> {
         form::say_skipped("400 of 10,000 idle clients; `cargo xtask test --long` connects all");
     }
     let lab = Lab::new()?;
-    let image = lab.scratch().path().join("disk.img");
-    File::create(&image)?.set_len(64 << 20)?;
-    let disk = Device::new("disk0", Role::Disk(image));
-    let mut guest = Guest::boot(&lab.shape().memory_mib(mebibytes).virtio(disk))?;
-    guest.expect_reachable(&lab, IpAddr::V4(GUEST))?;
-    guest.lay_out()?;
+    let mut guest = boot(&lab, mebibytes)?;
     guest.ask("mesh register localhost 127.0.0.1:80")?;
     guest.ask(&format!("mesh register silent {HOST}:9001"))?;
     guest.ask("mesh set silent --check none")?;
@@ -44,6 +40,56 @@ fn the_mesh_serves_beside_idle_slow_and_silent_peers() -> anyhow::Result<()> {
         "long heads were not limited"
     );
     guest.is_well()
+}
+
+#[test]
+fn a_small_node_full_of_containers_survives_floods_on_all_ports() -> anyhow::Result<()> {
+    let lab = Lab::new()?;
+    let mut guest = boot(&lab, 64)?;
+    let program = rayos_sim::programs::compile("web").map_err(anyhow::Error::msg)?;
+    let (port, _) = lab.within(|| serve_once_at(HOST, program))?;
+    guest.ask(&format!("containers pull http://{HOST}:{port}/ web"))?;
+    let options = format!(
+        "--replicas 2 --memory 128K --expose 80 --env A={}",
+        "x".repeat(700)
+    );
+    let mut services = 0;
+    while guest
+        .attempt(&format!("schedule run web --name s{services} {options}"))?
+        .0
+    {
+        services += 1;
+    }
+    poll::until("twenty containers", WITHIN, || {
+        let running = guest.ask("containers | where state=running")?;
+        Ok((running.column("containers", "name")?.len() >= 20).then_some(()))
+    })?;
+    let half_record = b"\x16\x03\x01\x40\0".as_slice();
+    let half_headers =
+        b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0\0\x3e\x80\x01\0\0\0\0\x01";
+    let mut held = Vec::new();
+    for (port, start) in [(443, half_record), (MESH_PORT, half_headers)].repeat(150) {
+        let mut stream =
+            lab.within(|| Ok(TcpStream::connect_timeout(&(GUEST, port).into(), WITHIN)?))?;
+        // The node may have refused it already.
+        let _ = stream.write_all(&[start, &[0; 16_000]].concat());
+        held.push(stream);
+        ensure!(
+            guest.ask("mem")?.number("heap", "heap_refused")? == 0,
+            "the heap has run out"
+        );
+    }
+    guest.is_well()
+}
+
+fn boot(lab: &Lab, mebibytes: u32) -> anyhow::Result<Guest> {
+    let image = lab.scratch().path().join("disk.img");
+    File::create(&image)?.set_len(512 << 20)?;
+    let disk = Device::new("disk0", Role::Disk(image));
+    let mut guest = Guest::boot(&lab.shape().memory_mib(mebibytes).virtio(disk))?;
+    guest.expect_reachable(lab, IpAddr::V4(GUEST))?;
+    guest.lay_out()?;
+    Ok(guest)
 }
 
 fn send(text: &str) -> anyhow::Result<TcpStream> {

@@ -186,7 +186,7 @@ impl Node {
                 (_, Some((known, Status::Starting))) if prng.one_in(2) => {
                     match self.state.plan.template(replica) {
                         Some(template) if template.image != "bad" => (known, Status::Ready),
-                        _ => (known, Status::Failed("trap".into())),
+                        _ => (known, Status::Failed(Crash::default())),
                     }
                 }
                 (_, Some(running)) => running,

@@ -10,6 +10,7 @@ export const PAGES = [
     ["firewall/status", "Firewall"], ["firewall/list", "Firewall rules"], ["api/status", "API"],
     ["api/requests", "Last requests"]]],
   ["services", "Services", [["schedule/status", "Services of the cluster"], ["schedule/nodes", "Nodes"],
+    ["schedule/containers", "Containers of the cluster", "whole"],
     ["containers/list", "Containers on this node", "whole"], ["mesh/status", "Mesh", "whole"],
     ["mesh/instances", "Instances"], ["mesh/metrics", "Traffic to instances"], ["mesh/routes", "Routes"],
     ["mesh/services", "Canaries and mirrors"], ["lb/status", "Load balancers", "whole"], ["lb/health", "Servers"],
@@ -36,9 +37,9 @@ const UNITS = [
   ["_ns", span],
   ["_us", (value) => span(value * 1e3)],
   ["_ms", (value) => span(value * 1e6)],
+  ["_per_s", (value) => value.toLocaleString("en") + "/s"],
   ["_s", (value) => span(value * 1e9)],
   ["_hz", (value) => scaled(value, ["Hz", "kHz", "MHz", "GHz"], 1000)],
-  ["_per_s", (value) => value.toLocaleString("en") + "/s"],
   ["_ratio", (value) => (value * 100).toFixed(1) + " %"],
 ];
 
@@ -48,7 +49,7 @@ const unitOf = (key) => UNITS.find(([suffix]) => key.endsWith(suffix) || key ===
 const HEADINGS = {
   acts_in_ns: "next action in", anchors_that_fit: "anchors verified", anchors_that_left: "anchors expired",
   at_once: "per sample", average_ns: "avg", because: "reason", begun: "created", body_bytes_per_s: "speed",
-  bytes_per_s: "bytes",
+  bytes_per_s: "bytes", rate_per_s: "rate",
   broken_off: "aborted by client", demand: "description", deviation_ns: "mdev", ended_with_it: "also revoked",
   ends_in_ns: "expires in", entries_behind: "entries not anchored", fits: "log matches pcrs", fitting: "matching",
   for_a_time: "temporary", forgotten: "dropped", highest_bytes_per_s: "highest", holds_now: "contents", is_allowed: "allowed", last_lie: "last error",

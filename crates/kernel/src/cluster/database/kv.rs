@@ -3,6 +3,7 @@
 use super::Database;
 use crate::base::report::Report;
 use crate::base::time::Duration;
+use crate::cluster::store::state::SCHEDULE;
 use crate::storage::Storage;
 use crate::subsystem::*;
 use alloc::string::String;
@@ -67,6 +68,9 @@ fn word<'a>(call: &Call<'a>, index: usize) -> &'a [u8] {
 
 /// Asks as a Redis client does, and shows the reply.
 fn run(words: &[&[u8]]) -> Result<Then, Failure> {
+    if words.iter().any(|word| SCHEDULE.contains(word)) {
+        return Err("that key belongs to the scheduler; see help schedule".into());
+    }
     let request = request(words);
     Ok(Then::wait(PATIENCE, async move |mut cx| {
         let reply = ask(&mut cx, request).await?;

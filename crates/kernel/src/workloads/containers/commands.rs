@@ -288,6 +288,9 @@ fn limit(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Th
         return Err(call.misses(1));
     }
     let container = container(call, around)?;
+    if container.settings.is_scheduled {
+        return Err("the cluster manages this container; use schedule run".into());
+    }
     let is_later = container.state.is_alive() && words.contains(&"--memory");
     let mut settings = container.settings.clone();
     settings.change(words, CHANGEABLE)?;

@@ -196,6 +196,9 @@ fn unquoted(text: &str) -> &str {
 
 impl Service {
     fn set(&mut self, key: &str, more: &[&str], value: &str) -> Result<(), String> {
+        if value.contains("${") {
+            return Err("variables such as ${NAME} are not supported".into());
+        }
         let option = match (key, more) {
             ("image", []) => {
                 self.image = value.into();

@@ -81,6 +81,11 @@ pub struct Settings {
 
 impl Settings {
     pub fn parse(image: &str, words: &[&str]) -> Result<Self, Failure> {
+        if image.starts_with('-') {
+            return Err(Failure::malformed(format_args!(
+                "the image comes first, then its options"
+            )));
+        }
         let mut settings = Self {
             name: name_of(image),
             image: image.into(),

@@ -1,7 +1,7 @@
 //! Starts and stops this node's containers as the plan says.
 
 use super::lease::{Duty, Leases};
-use super::state::{NodeNumber, Plan, Replica, ReplicaId, Status, Template, port_of};
+use super::state::{Crash, NodeNumber, Plan, Replica, ReplicaId, Status, Template, port_of};
 use crate::base::time::{Duration, Instant};
 use crate::workloads::containers::{Container, ContainerState, Containers, Settings};
 use crate::workloads::name::Name;
@@ -16,6 +16,9 @@ const READY_WITHIN: Duration = Duration::from_secs(60);
 const DRAIN_LEAST: Duration = Duration::from_secs(1);
 /// As long as the mesh waits for an answer by default.
 const DRAIN_MOST: Duration = Duration::from_secs(15);
+/// Of a failed program's output, in each report.
+const OUTPUT_LINES: usize = 4;
+const OUTPUT_BYTES: usize = 256;
 
 #[derive(Default)]
 pub struct Agent {
@@ -85,7 +88,10 @@ impl Agent {
             containers.schedule(now, settings)
         });
         if let Err(failure) = started {
-            return Status::Failed(failure.text.to_string());
+            return Status::Failed(Crash {
+                reason: failure.text.to_string(),
+                output: String::new(),
+            });
         }
         let started = Started {
             name,
@@ -123,14 +129,30 @@ impl Started {
 
 fn status(now: Instant, container: &Container) -> Status {
     let ran = now.since(container.started);
-    match container.state {
-        ContainerState::Running if container.probes.is_ready() && ran >= READY_AFTER => {
+    let mut errors = container.probes.0.iter().map(|it| &it.error);
+    match (container.state, errors.find(|it| !it.is_empty())) {
+        (ContainerState::Running, _) if container.probes.is_ready() && ran >= READY_AFTER => {
             Status::Ready
         }
-        ContainerState::Running if ran >= READY_WITHIN => {
-            Status::Failed("its probes do not pass".into())
-        }
-        ContainerState::Restarting => Status::Failed(container.ending.to_string()),
+        (ContainerState::Running, Some(error)) if ran >= READY_WITHIN => failed(container, error),
+        (ContainerState::Running, Some(error)) => Status::Unready(error.clone()),
+        (ContainerState::Restarting, _) => failed(container, &container.ending),
+        (ContainerState::Paused, _) => Status::Unready("paused".into()),
         _ => Status::Starting,
     }
+}
+
+fn failed(container: &Container, reason: &str) -> Status {
+    let mut output = String::new();
+    container.printed.visit_lines(OUTPUT_LINES, |line| {
+        output.extend([
+            line, "
+",
+        ])
+    });
+    output.truncate(output.floor_char_boundary(OUTPUT_BYTES));
+    Status::Failed(Crash {
+        reason: reason.into(),
+        output,
+    })
 }

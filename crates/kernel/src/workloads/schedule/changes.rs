@@ -3,7 +3,7 @@
 use super::commands::{SERVICE, service};
 use super::options::{Description, OPTIONS};
 use super::placement::Request;
-use super::records::Wish;
+use super::records::{Wish, encode};
 use super::state::{NodeNumber, Policy, Service, State, Strategy};
 use super::{REPLICAS_MAX, SCHEDULED_SERVICES_MAX, SERVED_REPLICAS_MAX, Scheduler};
 use crate::base::report::Report;
@@ -19,6 +19,8 @@ use alloc::vec::Vec;
 
 /// Images may have to be read first.
 const LIMIT: Duration = Duration::from_secs(60);
+/// A plan has up to three versions of each service, and a node has several copies of the plan.
+const HEAP_OVER_SERVICES: usize = 1024;
 const NODE: Argument = required(
     "NODE",
     Word::Number {
@@ -36,6 +38,7 @@ pub const ROWS: Rows = &[more(
             "create or update the services of a Compose file", ADMINISTER_FROM_FILE, change(apply);
         "scale" [SERVICE, required("REPLICAS", Word::Number { least: 0, most: REPLICAS_MAX as u64 })]
             "change the number of replicas", ADMINISTER, change(scale);
+        "rollback" [SERVICE] "go back to the version before the last update", ADMINISTER, change(rollback);
         "remove" [SERVICE] "remove a service and stop its replicas", ADMINISTER, change(remove);
         "move" [required("CONTAINER", Word::Text), NODE]
             "replace a container by a new one on another node", ADMINISTER, change(move_replica);
@@ -132,16 +135,45 @@ async fn deploy(
     }
     for description in services {
         let name = description.settings.name.as_str();
-        let (request, verb) = cx.with(|around, _| {
+        let (request, done) = cx.with(|around, _| {
             let revision = u32::from_le_bytes(around.seed());
+            let bytes_max = around.memory().heap_bytes as usize / HEAP_OVER_SERVICES;
             let state = state(around);
             let (service, verb) = revise(state, &description, revision);
-            set_service(state, name, service).map(|request| (request, verb))
+            let others = state
+                .wishes
+                .services
+                .iter()
+                .filter(|(other, _)| *other != name);
+            let all: Vec<_> = others.map(|(_, it)| it).chain([&service]).collect();
+            if encode(&all).len() > bytes_max {
+                return Err(
+                    "the services are too many or their options too long for this node's memory"
+                        .into(),
+                );
+            }
+            let done = format!(
+                "{verb} {name}{}",
+                dropped_options(state.wishes.services.get(name), &service)
+            );
+            set_service(state, name, service).map(|request| (request, done))
         })?;
         store(cx, request).await?;
-        cx.say(format_args!("{verb} {name}"));
+        cx.say(format_args!("{done}"));
     }
     Ok(())
+}
+
+/// An update replaces all options, which is easy to forget.
+fn dropped_options(old: Option<&Service>, new: &Service) -> String {
+    let has =
+        |service: &Service, option: &str| service.template.options.iter().any(|it| it == option);
+    let options = containers::OPTIONS
+        .iter()
+        .filter(|it| old.is_some_and(|old| has(old, it)) && !has(new, it));
+    options
+        .map(|option| format!(", without {option}"))
+        .collect()
 }
 
 /// The service keeps its revision, and so its containers, unless it has changed or was rolled back.
@@ -203,6 +235,31 @@ fn scale(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, F
         },
     )?;
     storing(request, format!("scaling {name} to {replicas}"))
+}
+
+fn rollback(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
+    let state = state(around);
+    let (name, service) = service(call, state)?;
+    let rollout = state.plan.rollouts.get(name);
+    let mut earlier = rollout
+        .into_iter()
+        .flat_map(|it| it.stable.iter().chain(&it.previous));
+    let template = earlier.find(|it| it.revision != service.template.revision);
+    let template = template
+        .ok_or("the service has no earlier version")?
+        .clone();
+    let done = format!("rolling back {name} to {}", template.image);
+    storing(
+        set_service(
+            state,
+            name,
+            Service {
+                template,
+                ..*service
+            },
+        )?,
+        done,
+    )
 }
 
 fn remove(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {

@@ -24,6 +24,7 @@ pub const ROWS: Rows = &[command(
         "nodes" [] "show what is reserved on each node", LOOK, look(nodes);
         "groups" [] "list placement groups", LOOK, look(groups);
         "why" [SERVICE] "show a service's problems, and which nodes could take a replica", LOOK, look(why);
+        "crashes" [SERVICE] "show the last output of failed containers and of a failed update", AUDIT, look(crashes);
     },
 )];
 
@@ -93,7 +94,10 @@ fn warn(around: &Around, report: &mut Report) {
 
 fn status(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
     let state = &around.get::<Scheduler>().state;
-    let mut table = report.table("services", columns![service image replicas ready state]);
+    let mut table = report.table(
+        "services",
+        columns![service image replicas updated ready state],
+    );
     for (name, service) in &state.wishes.services {
         let template = state
             .plan
@@ -101,7 +105,14 @@ fn status(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Fail
             .get(name)
             .map_or(&service.template, |it| &it.target);
         let ready = state.plan.of(name).filter(|it| state.is_ready(it)).count();
-        table.row(cells! { name.as_str(), template.image.as_str(), service.replicas, ready, summary(state, name, service) });
+        let updated = state
+            .plan
+            .of(name)
+            .filter(|it| state.is_ready(it) && it.revision == template.revision);
+        table.row(cells! {
+            name.as_str(), template.image.as_str(), service.replicas, updated.count(), ready,
+            summary(state, name, service)
+        });
     }
     warn(around, report);
     Ok(())
@@ -124,7 +135,8 @@ fn list(state: &State, mut replicas: Vec<&Replica>, report: &mut Report) {
             Some(Status::Pulling) => ("pulling", ""),
             Some(Status::Starting) => ("starting", ""),
             Some(Status::Ready) => ("ready", ""),
-            Some(Status::Failed(why)) => ("failed", why.as_str()),
+            Some(Status::Failed(why)) => ("failed", why.reason.as_str()),
+            Some(Status::Unready(why)) => ("not ready", why.as_str()),
         };
         let image = state.plan.template(replica).map(|it| it.image.as_str());
         table.row(cells! { replica.name().as_str(), replica.node, image, status, problem });
@@ -140,15 +152,15 @@ fn nodes(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failu
     }
     let mut table = report.table(
         "nodes",
-        columns![node state containers cpu_ratio reserved_bytes memory_bytes],
+        columns![node state containers reserved_cpu_ratio reserved_bytes allocatable_bytes],
     );
     for (node, said) in &state.reports {
         let there = state.plan.replicas.iter().filter(|it| it.node == *node);
         let used = there.fold(Resources::default(), |sum, it| sum.plus(it.needs.resources));
         let word = match state.wishes.drained.contains(node) {
-            true if used.containers == 0 => Some("drained"),
             _ if !leases.is_held(around.now()) => None,
             _ if state.gone.contains(node) => Some("gone"),
+            true if used.containers == 0 => Some("drained"),
             true => Some("draining"),
             false => Some("ready"),
         };
@@ -201,7 +213,10 @@ fn why(call: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Fail
         .value("priority", needs.priority)
         .text("strategy", state.wishes.policy.strategy.name());
     if let Some((_, why)) = rollout.and_then(|it| it.rejected.as_ref()) {
-        fields.text("rolled_back", &format!("{}: {why}", service.template.image));
+        fields.text(
+            "rolled_back",
+            &format!("{}: {}", service.template.image, why.reason),
+        );
     }
     list(state, state.plan.of(name).collect(), report);
     let mut table = report.table("nodes", columns![node has_image eligible reason]);
@@ -215,5 +230,28 @@ fn why(call: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Fail
         table.row(cells! { it.node, has_image, it.misfit.is_none(), reason.as_str() });
     }
     warn(around, report);
+    Ok(())
+}
+
+fn crashes(call: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
+    let state = &around.get::<Scheduler>().state;
+    let (name, _) = service(call, state)?;
+    let rejected = state
+        .plan
+        .rollouts
+        .get(name)
+        .and_then(|it| it.rejected.as_ref());
+    let failed = state.plan.of(name).filter_map(|it| match state.status(it) {
+        Some(Status::Failed(crash)) => Some((it.name(), crash)),
+        _ => None,
+    });
+    let mut text = report.text("");
+    for (name, crash) in failed.chain(rejected.map(|(_, crash)| ("the last update".into(), crash)))
+    {
+        text.line(format_args!("{name}: {}", crash.reason));
+        for line in crash.output.trim_end().lines() {
+            text.line(format_args!("  {line}"));
+        }
+    }
     Ok(())
 }

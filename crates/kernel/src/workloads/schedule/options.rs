@@ -2,6 +2,7 @@
 
 use super::SERVICE_OPTIONS_BYTES_MAX;
 use super::state::{Needs, Placement, Resources, Template};
+use crate::base::membership::parse_node;
 use crate::subsystem::{Failure, shown};
 use crate::workloads::containers::{Restart, Settings};
 use crate::workloads::name;
@@ -70,7 +71,7 @@ impl Description {
             description.set(option, value).map_err(|expected| {
                 Failure::malformed(format_args!(
                     "invalid {} \"{}\"; expected {expected}",
-                    shown(option),
+                    shown(option.trim_start_matches('-')),
                     shown(value)
                 ))
             })?;
@@ -96,7 +97,7 @@ impl Description {
                 let placement = Placement::ALL.into_iter().find(|it| it.name() == value);
                 needs.placement = placement.ok_or("spread, cluster, partition or anti-affinity")?;
             }
-            "--node" => needs.node = Some(value.parse().map_err(|_| "the number of a node")?),
+            "--node" => needs.node = Some(parse_node(value).map_err(|_| "the number of a node")?),
             "--priority" => needs.priority = value.parse().map_err(|_| "a number from 0 to 255")?,
             "--exclusive" => needs.is_exclusive = value.parse().map_err(|_| "true or false")?,
             _ => {

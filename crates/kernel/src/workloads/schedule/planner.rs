@@ -85,19 +85,22 @@ impl Planner {
                 Some(Status::Failed(why)) => Some((wished.revision, why.clone())),
                 _ => None,
             });
-            let previous = rollout
+            let fallback = rollout
                 .stable
                 .clone()
                 .filter(|it| it.revision != wished.revision);
             let rejected = rollout.rejected.filter(|it| it.0 == wished.revision);
-            rollout.rejected = rejected.or(failure).filter(|_| previous.is_some());
-            rollout.target = previous
+            rollout.rejected = rejected.or(failure).filter(|_| fallback.is_some());
+            rollout.target = fallback
                 .filter(|_| rollout.rejected.is_some())
                 .unwrap_or_else(|| wished.clone());
             let ready = new.filter(|it| state.is_ready(it)).count();
             let staying = state.plan.of(name).filter(|it| !it.is_leaving()).count();
             if rollout.rejected.is_none() && ready > 0 && ready == staying {
-                rollout.stable = Some(wished.clone());
+                let before = rollout.stable.replace(wished.clone());
+                rollout.previous = before
+                    .filter(|it| it.revision != wished.revision)
+                    .or(rollout.previous);
             }
             (name.clone(), rollout)
         });

@@ -189,13 +189,18 @@ pub struct Rollout {
     pub target: Template,
     /// The last version of which all replicas were ready.
     pub stable: Option<Template>,
+    /// The one that was stable before that.
+    pub previous: Option<Template>,
     /// A revision that was rolled back, and why.
-    pub rejected: Option<(u32, String)>,
+    pub rejected: Option<(u32, Crash)>,
 }
 
 impl Rollout {
     pub fn templates(&self) -> impl Iterator<Item = &Template> {
-        [&self.target].into_iter().chain(&self.stable)
+        [&self.target]
+            .into_iter()
+            .chain(&self.stable)
+            .chain(&self.previous)
     }
 }
 
@@ -224,8 +229,17 @@ pub enum Status {
     /// Its node does not have the image yet.
     Pulling,
     Starting,
+    /// With the error of a probe.
+    Unready(String),
     Ready,
-    Failed(String),
+    Failed(Crash),
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Crash {
+    pub reason: String,
+    /// The end of what the program has printed.
+    pub output: String,
 }
 
 /// What a node says of itself.

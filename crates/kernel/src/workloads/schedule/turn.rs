@@ -297,7 +297,7 @@ fn tell(before: &State, plan: &Plan, around: &Around) {
             around.note(
                 Level::Warn,
                 "schedule",
-                format_args!("rolling back {name}: {why}"),
+                format_args!("rolling back {name}: {}", why.reason),
             );
         }
     }

@@ -1,7 +1,7 @@
 //! CGI 1.1 (RFC 3875): requests become variables, output becomes a response.
 
 use crate::limits::HTTP_HEADERS_MAX;
-use crate::net::http::{Problem, RequestHead, Status};
+use crate::net::http::{Problem, RequestHead, Status, unescape};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -89,15 +89,7 @@ pub fn content_length(bytes: usize) -> String {
 
 /// Undoes escapes such as `%20`. Programs append the path to a folder's name, so it must not lead upwards.
 fn decode(path: &str) -> Option<String> {
-    let (mut bytes, mut decoded) = (path.bytes(), Vec::new());
-    while let Some(byte) = bytes.next() {
-        let mut digit = || char::from(bytes.next()?).to_digit(16);
-        decoded.push(match byte {
-            b'%' => (digit()? * 16 + digit()?) as u8,
-            byte => byte,
-        });
-    }
-    let path = String::from_utf8(decoded).ok()?;
+    let path = String::from_utf8(unescape(path)).ok()?;
     (!path.contains('\0') && path.split('/').all(|it| it != "..")).then_some(path)
 }
 
