@@ -21,6 +21,8 @@ const COPIED: [&str; 7] = [
     "tests",
     "xtask",
 ];
+/// Our crates that do not depend on the kernel. With the same profile, their builds would replace those of the real tree.
+const SEPARATE: [&str; 4] = ["rayos-features", "rayos-symbols", "rayos-tls", "xtask"];
 /// A cold build on a busy machine; a warm one takes seconds.
 const BUILD_WITHIN: Duration = Duration::from_secs(15 * 60);
 
@@ -102,6 +104,7 @@ impl Copy {
             .args(["--offline", "--locked", "--quiet"])
             // Compiling takes longer than these few tests run.
             .args(["--config", "profile.dev.package.rayos-kernel.opt-level=0"])
+            .args(SEPARATE.map(|name| format!("--config=profile.dev.package.{name}.debug=false")))
             .args(arguments)
             .env("CARGO_TARGET_DIR", workspace::cache().join("guide/target"))
             .env("CARGO_BUILD_BUILD_DIR", workspace::target())

@@ -165,7 +165,7 @@ fn check_answers(lab: &Lab, version: &str) -> anyhow::Result<()> {
             "half an answer of {service} looks whole: {version}"
         );
     }
-    ensure!(curl("nobody", "/", &[])?.starts_with("no service"));
+    ensure!(curl("nobody", "/", &[])?.starts_with("no route"));
     Ok(())
 }
 
