@@ -186,7 +186,7 @@ fn wishes_are_met_whatever_happens_to_nodes() {
     let seeds = match std::env::var("RAYOS_SEED").map(|seed| seed.parse().expect("a number")) {
         Ok(seed) => seed..seed + 1,
         Err(_) if std::env::var_os("RAYOS_LONG").is_some() => 0..5_000,
-        Err(_) => 0..500,
+        Err(_) => 0..1_000,
     };
     for seed in seeds {
         if let Err(why) = run(seed, None) {

@@ -165,7 +165,10 @@ impl Planner {
                 self.add(service, template, node);
                 continue;
             }
-            if !self.maybe_stop_first(request, wanted) && !is_full {
+            // Replacing an old replica does not bring a missing one.
+            let is_short = self.count(service, |_, it| !it.is_leaving()) < wanted;
+            let is_replacing = self.maybe_stop_first(request, wanted);
+            if !is_full && (is_short || !is_replacing) {
                 self.preempt(request);
             }
             return;
