@@ -23,6 +23,7 @@ struct Trial {
     /// What honest nodes were told is in the ledger.
     texts: Vec<String>,
     ledgers: HashSet<String>,
+    disks: Scratch,
 }
 
 impl Trial {
@@ -30,11 +31,16 @@ impl Trial {
         let mut plan = Plan::new(nodes);
         let settings = format!("founders={nodes} debug=1");
         plan.machine = plan.machine.setting(&settings);
+        // Four nodes check signatures on a second core, seven on their only one.
+        plan.machine = plan.machine.cores(if nodes == 4 { 2 } else { 1 });
         plan.has_tpm = true;
+        let disks = Scratch::new()?;
+        plan.disks = Some(disks.path().into());
         Ok(Trial {
             cluster: Cluster::boot(&plan)?,
             texts: Vec::new(),
             ledgers: HashSet::new(),
+            disks,
         })
     }
 
@@ -49,7 +55,7 @@ impl Trial {
         let verdict = document.verify();
         ensure!(verdict.is_ok(), "{verdict:?}: {certificate}");
         ensure!(*document.certificate.text == *text.as_bytes());
-        self.ledgers.insert(document.members.name().to_string());
+        self.ledgers.insert(document.ledger().to_string());
         self.texts.push(text.to_string());
         Ok(certificate)
     }
@@ -169,12 +175,44 @@ impl Trial {
         self.append(node, "it is back")?;
         Ok(())
     }
+
+    /// A node with a new disk is a stranger until a quorum admits its new key. Answers with its first certificate.
+    fn expect_admission(&mut self, node: u8) -> anyhow::Result<String> {
+        self.cluster.crash(node)?;
+        for file in fs::read_dir(self.disks.path().join(format!("node{node}")))? {
+            let path = file?.path();
+            if path.extension().is_some_and(|it| it == "img") {
+                fs::remove_file(path)?;
+            }
+        }
+        self.cluster.start(&[node])?;
+        let join = self.advice(node, "bft status", "bft join")?;
+        let admit = self.advice(node, &join, "bft admit")?;
+        let others: Vec<u8> = self.cluster.numbers().filter(|it| *it != node).collect();
+        for other in &others[..Sizes::of(others.len() + 1).quorum] {
+            ensure!(!self.cluster.run(node, "bft append early")?.ok);
+            self.order(&[*other], &admit)?;
+        }
+        let certificate = self.append(node, "it has a new key")?;
+        let read = self.cluster.run(others[0], "bft read")?;
+        ensure!(read.output.contains("it has a new key"), "{}", read.output);
+        Ok(certificate)
+    }
+
+    /// The command that a node suggests at the end of an answer.
+    fn advice(&mut self, node: u8, line: &str, start: &str) -> anyhow::Result<String> {
+        poll::until(start, WITHIN, || {
+            let output = self.cluster.run(node, line)?.output;
+            Ok(output.find(start).map(|at| output[at..].trim().to_string()))
+        })
+    }
 }
 
 fn try_all_lies(nodes: u8) -> anyhow::Result<()> {
     let mut trial = Trial::boot(nodes)?;
-    let certificate = trial.append(2, "the first entry")?;
+    trial.append(2, "the first entry")?;
     trial.expect_rewritten_past_found(2)?;
+    let certificate = trial.expect_admission(4)?;
     trial.expect_return(3)?;
     // A forged wish for another view is remembered longest, so those who forge them are the last ones.
     let mut lies = Lie::ALL;
@@ -187,7 +225,7 @@ fn try_all_lies(nodes: u8) -> anyhow::Result<()> {
     let arguments = ["bft", "verify", "-"];
     let said = xtask_binary::call(&arguments, &certificate, WITHIN)?;
     ensure!(
-        said.success && said.stdout.contains("the first entry"),
+        said.success && said.stdout.contains("it has a new key"),
         "{said:?}"
     );
     Ok(())

@@ -67,17 +67,16 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
 
 fn judge(document: &Document, ledger: Option<&str>) -> Result<String, String> {
     document.verify().map_err(|error| error.to_string())?;
-    let name = document.members.name().to_string();
+    let name = document.ledger().to_string();
     if ledger.is_some_and(|ledger| !ledger.eq_ignore_ascii_case(&name)) {
         return Err(format!("it belongs to another ledger: {name}"));
     }
     let certificate = &document.certificate;
-    let author = document.members.node(certificate.author);
     let signers = document.signers().map(|node| node.to_string());
     Ok(format!(
         "entry {} of node {}: {}\nsigned by nodes {} of ledger {name}",
         certificate.entry(),
-        author.unwrap_or_default(),
+        document.author(),
         String::from_utf8_lossy(&certificate.text),
         signers.collect::<Vec<_>>().join(", "),
     ))

@@ -11,7 +11,7 @@ pub enum Bug {
     QuorumOfTwoThirds,
     RequestsAreNotChecked,
     PreparesAreNotChecked,
-    CommitsAreNotChecked,
+    SendersAreBelieved,
     StatesAreNotChecked,
     ViewChangesAreNotChecked,
     VotesAreNotStored,
@@ -19,16 +19,17 @@ pub enum Bug {
     ViewsAreNotStored,
     FlushesAreIgnored,
     VotesCountTwice,
+    ReadsAskNobody,
     /// For messages that no honest member would send.
     NothingIsChecked,
 }
 
 impl Bug {
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 12] = [
         Self::QuorumOfTwoThirds,
         Self::RequestsAreNotChecked,
         Self::PreparesAreNotChecked,
-        Self::CommitsAreNotChecked,
+        Self::SendersAreBelieved,
         Self::StatesAreNotChecked,
         Self::ViewChangesAreNotChecked,
         Self::VotesAreNotStored,
@@ -36,6 +37,7 @@ impl Bug {
         Self::ViewsAreNotStored,
         Self::FlushesAreIgnored,
         Self::VotesCountTwice,
+        Self::ReadsAskNobody,
     ];
 
     /// Does a member look at signatures of that kind?
@@ -45,7 +47,6 @@ impl Bug {
             (Self::NothingIsChecked, _)
                 | (Self::RequestsAreNotChecked, Kind::Request)
                 | (Self::PreparesAreNotChecked, Kind::Prepare)
-                | (Self::CommitsAreNotChecked, Kind::Commit)
                 | (Self::StatesAreNotChecked, Kind::Executed)
                 | (Self::ViewChangesAreNotChecked, Kind::ViewChange)
         )
@@ -65,7 +66,7 @@ impl Bug {
 fn exploit(bug: Bug) -> Vec<Lie> {
     match bug {
         Bug::QuorumOfTwoThirds => vec![Lie::Equivocate],
-        Bug::PreparesAreNotChecked | Bug::CommitsAreNotChecked | Bug::VotesCountTwice => {
+        Bug::PreparesAreNotChecked | Bug::SendersAreBelieved | Bug::VotesCountTwice => {
             vec![Lie::Equivocate, Lie::Impersonate]
         }
         Bug::RequestsAreNotChecked => vec![Lie::Impersonate],
@@ -90,7 +91,12 @@ fn find(seed: u64, bug: Bug, is_planted: bool) -> Option<String> {
     };
     if is_large {
         (plan.crashes, plan.lost) = (0, 0);
-        plan.sizes.quorum = if is_planted { 21 } else { 22 };
+        if is_planted {
+            plan.settings.sizes = |members| Sizes {
+                quorum: 21,
+                ..Sizes::of(members)
+            };
+        }
         return World::new(prng, plan).run_until(SECOND).err();
     }
     let mut world = World::new(prng, plan);

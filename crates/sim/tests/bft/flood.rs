@@ -4,6 +4,7 @@ use crate::bft::runs;
 use crate::bft::world::{SECOND, World};
 use rayos_kernel::base::prng::Prng;
 use rayos_kernel::cluster::bft::Lie;
+use std::sync::atomic::Ordering;
 
 const SECONDS: u64 = 3;
 
@@ -19,14 +20,10 @@ fn cost(floods: usize) -> (u64, u64) {
     let mut world = World::new(prng, plan);
     let run = world.run_until(SECONDS * SECOND);
     run.expect("one of four may lie");
-    let entries = world.nodes[0].bft.as_ref().map(|bft| bft.view().entries);
-    let node = &world.nodes[0];
-    println!(
-        "{floods} floods: {} messages, {} signatures checked, {entries:?} entries",
-        node.heard,
-        node.checked.get()
-    );
-    (node.heard, node.checked.get())
+    let (node, entries) = (&world.nodes[0], world.checks.entries);
+    let (heard, checked) = (node.heard, node.ring.checked.load(Ordering::Relaxed));
+    println!("{floods} floods: {heard} messages, {checked} signatures checked, {entries} entries");
+    (heard, checked)
 }
 
 #[test]

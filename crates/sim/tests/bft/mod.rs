@@ -7,5 +7,6 @@ mod checks;
 mod flood;
 mod keys;
 mod mutations;
+mod owners;
 mod runs;
 mod world;

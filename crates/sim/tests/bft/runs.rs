@@ -2,7 +2,7 @@
 
 use crate::bft::world::{MILLISECOND, Plan, SECOND, World};
 use rayos_kernel::base::prng::Prng;
-use rayos_kernel::cluster::bft::{Lie, Sizes};
+use rayos_kernel::cluster::bft::{Lie, Settings, Sizes};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -25,7 +25,8 @@ pub fn plan(prng: &mut Prng, members: usize, liars: usize) -> Plan {
     });
     let lies = lies.collect();
     Plan {
-        sizes: Sizes::of(members),
+        founders: members,
+        spares: 0,
         liars: some_of(prng, members, liars),
         lies,
         delay: (MILLISECOND / 10, MILLISECOND * (1 + prng.below(40))),
@@ -33,13 +34,17 @@ pub fn plan(prng: &mut Prng, members: usize, liars: usize) -> Plan {
         doubled: prng.below(100),
         crashes: prng.below(3) * prng.below(20),
         flush: prng.below(5 * MILLISECOND),
-        ledger_bytes: [2_000, 1 << 20][prng.below(2) as usize],
+        checking: prng.below(2) * prng.below(10 * MILLISECOND),
+        settings: Settings {
+            ledger_bytes_max: [2_000, 1 << 20][prng.below(2) as usize],
+            ..Settings::default()
+        },
         bug: None,
     }
 }
 
-/// One ledger with liars and faults, and then only with liars; how many batches there were.
-fn run(seed: u64) -> Result<u64, String> {
+/// One ledger with liars and faults, and then only with liars; its entries, and its changes of the members.
+fn run(seed: u64) -> Result<[u64; 2], String> {
     let mut prng = Prng::new(seed);
     let members = match prng.below(40) {
         0 => 32,
@@ -47,27 +52,32 @@ fn run(seed: u64) -> Result<u64, String> {
         chance => [4, 4, 4, 7, 10][chance as usize % 5],
     };
     let liars = prng.below(Sizes::of(members).faulty as u64 + 1) as usize;
-    let plan = plan(&mut prng, members, liars);
+    let mut plan = plan(&mut prng, members, liars);
+    if members < 32 && prng.one_in(2) {
+        plan.spares = 2;
+    }
     let seconds = if members > 10 { 3 } else { 10 };
     let mut world = World::new(prng, plan);
     world.run_until(seconds * SECOND)?;
     world.heal(400 * SECOND)?;
-    let batches = world.nodes.iter().filter_map(|node| node.bft.as_ref());
-    Ok(batches.map(|bft| bft.view().certified).max().unwrap_or(0))
+    Ok([
+        world.checks.entries,
+        world.checks.lineage.handovers().len() as u64,
+    ])
 }
 
-fn run_or_say_how_to_repeat(seed: u64) -> u64 {
+fn run_or_say_how_to_repeat(seed: u64) -> [u64; 2] {
     let why = match std::panic::catch_unwind(|| run(seed)) {
-        Ok(Ok(batches)) => return batches,
+        Ok(Ok(counts)) => return counts,
         Ok(Err(why)) => why,
         Err(_) => "it panicked".to_string(),
     };
     panic!("{why}\nto repeat it: RAYOS_SEED={seed} cargo test -p rayos-sim the_honest_keep");
 }
 
-/// Ledgers from that seed on, on all cores; how many there were, and their batches.
-fn run_many(first: u64, goes_on: impl Fn(u64) -> bool + Sync) -> (u64, u64) {
-    let (next, batches) = (AtomicU64::new(first), AtomicU64::new(0));
+/// Ledgers from that seed on, on all cores; how many there were, and their counts.
+fn run_many(first: u64, goes_on: impl Fn(u64) -> bool + Sync) -> (u64, [u64; 2]) {
+    let (next, sums) = (AtomicU64::new(first), [0, 0].map(AtomicU64::new));
     let cores = std::thread::available_parallelism().map_or(1, |cores| cores.get());
     std::thread::scope(|scope| {
         for _ in 0..cores {
@@ -77,14 +87,16 @@ fn run_many(first: u64, goes_on: impl Fn(u64) -> bool + Sync) -> (u64, u64) {
                     if !goes_on(seed - first) {
                         break;
                     }
-                    batches.fetch_add(run_or_say_how_to_repeat(seed), Ordering::Relaxed);
+                    for (sum, count) in sums.iter().zip(run_or_say_how_to_repeat(seed)) {
+                        sum.fetch_add(count, Ordering::Relaxed);
+                    }
                 }
             });
         }
     });
     (
         next.into_inner() - first - cores as u64,
-        batches.into_inner(),
+        sums.map(AtomicU64::into_inner),
     )
 }
 
@@ -99,11 +111,13 @@ fn the_honest_keep_one_ledger_whatever_the_others_do() {
     let first = now.unwrap_or_default().as_millis() as u64;
     let started = Instant::now();
     let is_long = std::env::var_os("RAYOS_LONG").is_some();
-    let (runs, batches) = run_many(first, |count| match is_long {
+    let (runs, [entries, changes]) = run_many(first, |count| match is_long {
         true => count < 10_000,
         false => started.elapsed() < Duration::from_secs(8),
     });
-    println!("{runs} ledgers from seed {first} on, {batches} batches");
+    println!(
+        "{runs} ledgers from seed {first} on: {entries} entries, {changes} changes of the members"
+    );
 }
 
 /// Twenty seconds of lies: does anything look wrong?
@@ -147,6 +161,7 @@ fn members_decide_within_300_ms() -> Result<(), String> {
             doubled: 0,
             crashes: 0,
             flush: MILLISECOND,
+            checking: MILLISECOND,
             ..plan(&mut prng, members, 0)
         };
         let mut world = World::new(prng, plan);

@@ -2,16 +2,16 @@
 
 use crate::bft::bugs::Bug;
 use crate::bft::checks::Checks;
-use crate::bft::keys::Keys;
+use crate::bft::keys::{Ring, member};
 use rayos_kernel::base::prng::Prng;
 use rayos_kernel::base::time::Instant;
-use rayos_kernel::cluster::bft::{Bft, Liar, Lie, Recovery, Settings, Signer, Sizes, Start};
+use rayos_kernel::cluster::bft::{
+    Bft, Envelope, Lie, Lies, Lineage, Members, Message, Party, Recovery, Settings, Start,
+};
 use rayos_kernel::storage::log::{LogModel, Lsn};
-use std::cell::Cell;
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::rc::Rc;
-use std::sync::Arc;
 
 pub const MILLISECOND: u64 = 1_000_000;
 pub const SECOND: u64 = 1_000 * MILLISECOND;
@@ -19,7 +19,9 @@ pub const SECOND: u64 = 1_000 * MILLISECOND;
 /// What is different in each world.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    pub sizes: Sizes,
+    pub founders: usize,
+    /// Nodes that may be admitted; without any, the members never change.
+    pub spares: usize,
     /// Those that lie, by their bits, and how.
     pub liars: u32,
     pub lies: Vec<Lie>,
@@ -31,31 +33,43 @@ pub struct Plan {
     /// Honest members whose power goes in a minute.
     pub crashes: u64,
     pub flush: u64,
-    pub ledger_bytes: usize,
+    /// So long signatures wait for their check.
+    pub checking: u64,
+    pub settings: Settings,
     pub bug: Option<Bug>,
+}
+
+impl Plan {
+    pub const fn is_honest(&self, node: usize) -> bool {
+        self.liars >> node & 1 == 0
+    }
 }
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum Event {
-    Deliver(usize, usize, Arc<[u8]>),
+    Deliver(usize, usize, Vec<u8>),
     Flushed(usize, u64),
     Wake(usize),
     Start(usize),
+    Check(usize),
     Write,
+    Consent,
     Crash,
     Cut,
 }
 
+#[derive(Default)]
 pub struct Node {
-    pub bft: Option<Bft>,
-    /// Messages that it got, and signatures that it checked.
+    pub party: Option<Party>,
+    pub ring: Ring,
+    /// Messages that it got.
     pub heard: u64,
-    pub checked: Rc<Cell<u64>>,
+    /// The number of its read, and the entries that there were when it began.
+    pub read: Option<(u64, u64)>,
     disk: LogModel,
     flushing: Option<(u64, Lsn)>,
-    liar: Option<Liar>,
-    wake_at: u64,
-    executed: u64,
+    is_checking: bool,
+    wake_at: Option<u64>,
 }
 
 pub struct World {
@@ -63,55 +77,42 @@ pub struct World {
     pub nodes: Vec<Node>,
     pub now: u64,
     pub checks: Checks,
-    /// The last messages, for those who want to change them.
-    pub recorded: Vec<Arc<[u8]>>,
+    /// All messages, for those who want to change them.
+    pub recorded: Option<Vec<Vec<u8>>>,
     prng: Prng,
     events: BinaryHeap<Reverse<(u64, u64, Event)>>,
     count: u64,
     /// Members that hear only each other, by their bits.
     island: u32,
-    written: u64,
     is_healed: bool,
 }
 
 impl World {
-    pub fn new(mut prng: Prng, plan: Plan) -> Self {
-        let sizes = plan.sizes;
-        let node = |index: usize| Node {
-            bft: None,
-            heard: 0,
-            checked: Rc::default(),
-            disk: LogModel::default(),
-            flushing: None,
-            liar: (plan.liars >> index & 1 == 1).then(|| {
-                let me = Signer(index as u8);
-                let keys = Box::new(keys(index, &plan));
-                let lies = (plan.lies.clone(), plan.liars);
-                Liar::new(me, Sizes::of(sizes.members), lies, keys, prng.next_u64())
-            }),
-            wake_at: u64::MAX,
-            executed: 0,
-        };
-        let nodes = (0..sizes.members).map(node).collect();
-        let mut checks = Checks::default();
-        checks.liars = plan.liars;
+    pub fn new(prng: Prng, plan: Plan) -> Self {
+        let nodes = (0..plan.founders + plan.spares)
+            .map(|_| Node::default())
+            .collect();
+        let founders = Members::new((0..plan.founders).map(member).collect());
+        let checks = Checks::new(Lineage::new(founders.expect("1 to 32 founders")));
         let mut world = Self {
             nodes,
             now: 0,
             checks,
-            recorded: Vec::new(),
+            recorded: None,
             prng,
             events: BinaryHeap::new(),
             count: 0,
             island: 0,
-            written: 0,
             is_healed: false,
             plan,
         };
-        for node in 0..sizes.members {
+        for node in 0..world.nodes.len() {
             world.start(node);
         }
         world.after(MILLISECOND, Event::Write);
+        if world.plan.spares > 0 {
+            world.after(SECOND / 2, Event::Consent);
+        }
         if world.plan.crashes > 0 {
             world.after(SECOND, Event::Crash);
             world.after(SECOND, Event::Cut);
@@ -125,32 +126,37 @@ impl World {
         self.events.push(Reverse((at, self.count, event)));
     }
 
-    pub fn is_honest(&self, node: usize) -> bool {
-        self.plan.liars >> node & 1 == 0
+    pub fn bft(&mut self, node: usize) -> Option<&mut Bft> {
+        Some(&mut self.nodes[node].party.as_mut()?.bft)
     }
 
     pub fn start(&mut self, index: usize) {
         let node = &mut self.nodes[index];
-        let keys = Box::new(Keys {
-            checked: node.checked.clone(),
-            ..keys(index, &self.plan)
-        });
-        let settings = Settings {
-            ledger_bytes_max: self.plan.ledger_bytes,
-            ..Settings::default()
-        };
+        (node.ring.node, node.ring.bug) = (index, self.plan.bug);
         let mut recovery = Recovery::default();
         for (lsn, record) in node.disk.records() {
             let read = recovery.learn(lsn, record);
             read.expect("a member reads what it wrote");
         }
         let start = Start {
-            me: Signer(index as u8),
-            sizes: self.plan.sizes,
-            settings,
-            keys,
+            own: member(index),
+            founders: self.checks.lineage.founders().clone(),
+            settings: self.plan.settings,
+            keyring: Rc::new(node.ring.clone()),
         };
-        node.bft = Some(Bft::new(recovery, start, Instant::from_nanos(self.now)));
+        let party = Party::new(recovery, start, Instant::from_nanos(self.now));
+        let party = node
+            .party
+            .insert(party.expect("the log has all that is needed"));
+        party.lie((!self.plan.is_honest(index)).then(|| {
+            Lies {
+                ways: self.plan.lies.clone(),
+                accomplices: (0..32)
+                    .filter(|it| !self.plan.is_honest(usize::from(*it)))
+                    .collect(),
+                seed: self.prng.next_u64(),
+            }
+        }));
         self.after(0, Event::Wake(index));
     }
 
@@ -168,23 +174,14 @@ impl World {
     }
 
     fn happen(&mut self, event: Event) -> Result<(), String> {
-        let now = Instant::from_nanos(self.now);
         match event {
-            Event::Deliver(from, to, bytes) => {
-                let node = &mut self.nodes[to];
-                let Some(bft) = &mut node.bft else {
-                    return Ok(());
-                };
-                node.heard += 1;
-                if let Some(liar) = &mut node.liar {
-                    liar.hear(&bytes);
+            Event::Deliver(from, to, bytes) => self.deliver(from, to, &bytes),
+            Event::Check(index) => {
+                self.nodes[index].is_checking = false;
+                if let Some(bft) = self.bft(index) {
+                    bft.check_here();
                 }
-                let understood = bft.receive(now, Signer(from as u8), &bytes);
-                let is_honest = self.plan.liars >> from & 1 == 0;
-                if let (Err(why), true) = (understood, is_honest) {
-                    return Err(format!("{why}"));
-                }
-                self.tick(to)
+                self.tick(index)
             }
             Event::Flushed(index, boot) => {
                 let node = &mut self.nodes[index];
@@ -198,21 +195,25 @@ impl World {
                 }
             }
             Event::Wake(index) => {
-                if self.nodes[index].wake_at <= self.now {
-                    self.nodes[index].wake_at = u64::MAX;
-                }
+                self.nodes[index].wake_at.take_if(|at| *at <= self.now);
                 self.tick(index)
             }
             Event::Start(index) => {
-                if self.nodes[index].bft.is_none() {
+                if self.nodes[index].party.is_none() {
                     self.start(index);
                 }
                 Ok(())
             }
+            _ if self.is_healed => Ok(()),
             Event::Write => self.write(),
+            Event::Consent => {
+                let wait = self.prng.below(4 * SECOND);
+                self.after(wait, Event::Consent);
+                self.consent()
+            }
             Event::Crash => self.crash(),
             Event::Cut => {
-                self.island = match self.prng.one_in(2) || self.is_healed {
+                self.island = match self.prng.one_in(2) {
                     true => 0,
                     false => self.prng.next_u64() as u32,
                 };
@@ -223,25 +224,58 @@ impl World {
         }
     }
 
+    fn deliver(&mut self, from: usize, to: usize, bytes: &[u8]) -> Result<(), String> {
+        let node = &mut self.nodes[to];
+        let Some(party) = &mut node.party else {
+            return Ok(());
+        };
+        node.heard += 1;
+        let now = Instant::from_nanos(self.now);
+        let understood = party.receive(now, from as u8, bytes);
+        if self.plan.is_honest(from) {
+            understood.map_err(|why| why.to_string())?;
+        } else if let Ok(Envelope::Sealed(era, _, message)) = Envelope::parse(bytes)
+            && self.plan.lies.contains(&Lie::Impersonate)
+            && let Ok(Message::Vote(vote)) = Message::parse(message)
+            && let Some(other) = party.bft.lineage().era(era).members.node(vote.signer)
+        {
+            // It knows the cluster key, so it can deceive the transport, too.
+            party
+                .receive(now, other, bytes)
+                .map_err(|why| why.to_string())?;
+        }
+        if self.plan.checking == 0 {
+            party.bft.check_here();
+        } else if !std::mem::replace(&mut node.is_checking, true) {
+            self.after(self.plan.checking, Event::Check(to));
+        }
+        self.tick(to)
+    }
+
     /// A turn of one member alone, whose messages nobody gets.
     pub fn advance(&mut self, index: usize, now: Instant) {
         let node = &mut self.nodes[index];
-        if let Some(bft) = &mut node.bft {
-            bft.step(now, node.disk.durable());
-            bft.persist(&mut |record| Some(node.disk.append(record)));
-            while bft.next_message().is_some() {}
+        if let Some(party) = &mut node.party {
+            party.bft.check_here();
+            party.step(now, node.disk.durable());
+            party
+                .bft
+                .persist(&mut |record| Some(node.disk.append(record)));
+            while party.next_message().is_some() {}
             node.disk.flush(node.disk.last_lsn());
         }
     }
 
-    fn tick(&mut self, index: usize) -> Result<(), String> {
+    pub fn tick(&mut self, index: usize) -> Result<(), String> {
         let now = Instant::from_nanos(self.now);
         let bug = self.plan.bug;
         let node = &mut self.nodes[index];
-        let Some(bft) = &mut node.bft else {
+        let Some(party) = &mut node.party else {
             return Ok(());
         };
-        bft.step(now, node.disk.durable());
+        party.step(now, node.disk.durable());
+        let messages: Vec<_> = std::iter::from_fn(|| party.next_message()).collect();
+        let bft = &mut party.bft;
         let disk = &mut node.disk;
         bft.persist(
             &mut |record| match bug.is_none_or(|bug| bug.stores(record)) {
@@ -262,26 +296,14 @@ impl World {
             node.flushing = Some((self.count, last));
             self.count
         });
-        let mut messages = Vec::new();
-        while let Some((to, bytes)) = bft.next_message() {
-            match &mut node.liar {
-                Some(liar) => messages.extend(liar.tell(to, bytes).into_iter().map(|it| (to, it))),
-                None => messages.push((to, bytes)),
-            }
-        }
         let wake_at = bft.next_deadline().as_nanos().max(self.now + MILLISECOND);
-        let is_earlier = wake_at < node.wake_at;
+        let is_earlier = node.wake_at.is_none_or(|it| wake_at < it);
         if is_earlier {
-            node.wake_at = wake_at;
+            node.wake_at = Some(wake_at);
         }
-        if self.plan.liars >> index & 1 == 0 {
-            if bft.view().executed != node.executed || bft.view().trouble.is_some() {
-                node.executed = bft.view().executed;
-                self.checks.on_executed(bft)?;
-            }
-            while let Some(decided) = bft.next_decided() {
-                self.checks.on_decided(bft, self.plan.sizes, &decided)?;
-            }
+        if self.plan.is_honest(index) {
+            self.checks.on_step(&self.plan, bft)?;
+            self.judge_read(index)?;
         }
         if let Some(number) = flush {
             self.after(self.plan.flush, Event::Flushed(index, number));
@@ -290,12 +312,12 @@ impl World {
             self.after(wake_at - self.now, Event::Wake(index));
         }
         for (to, bytes) in messages {
-            self.send(index, to.index(), bytes);
+            self.send(index, to.into(), bytes);
         }
         Ok(())
     }
 
-    fn send(&mut self, from: usize, to: usize, bytes: Arc<[u8]>) {
+    fn send(&mut self, from: usize, to: usize, bytes: Vec<u8>) {
         let is_cut = (self.island >> from ^ self.island >> to) & 1 == 1;
         let copies = match self.prng.below(1000) {
             chance if chance < self.plan.lost => 0,
@@ -305,8 +327,8 @@ impl World {
         if is_cut && !self.is_healed {
             return;
         }
-        if self.recorded.len() < 20_000 {
-            self.recorded.push(bytes.clone());
+        if let Some(recorded) = &mut self.recorded {
+            recorded.push(bytes.clone());
         }
         for _ in 0..copies {
             let (least, most) = self.plan.delay;
@@ -315,26 +337,12 @@ impl World {
         }
     }
 
-    /// A member wants something in the ledger; says what.
-    pub fn append(&mut self, index: usize) -> Result<Option<Vec<u8>>, String> {
-        self.written += 1;
-        let text = format!("{index} writes {}", self.written).into_bytes();
-        let now = Instant::from_nanos(self.now);
-        let Some(bft) = &mut self.nodes[index].bft else {
-            return Ok(None);
-        };
-        if bft.append(now, &text).is_err() {
-            return Ok(None);
-        }
-        let written = (Signer(index as u8), text.clone());
-        self.checks.appended.insert(written);
-        self.tick(index)?;
-        Ok(Some(text))
-    }
-
     fn write(&mut self) -> Result<(), String> {
         let index = self.prng.below(self.nodes.len() as u64) as usize;
-        self.append(index)?;
+        match self.prng.one_in(4) {
+            true => self.read(index)?,
+            false => drop(self.append(index)?),
+        }
         let pause = [MILLISECOND, 20 * MILLISECOND, 300 * MILLISECOND];
         let pause = pause[self.prng.below(3) as usize];
         let wait = 1 + self.prng.below(pause);
@@ -343,9 +351,6 @@ impl World {
     }
 
     fn crash(&mut self) -> Result<(), String> {
-        if self.is_healed {
-            return Ok(());
-        }
         let all = self.prng.one_in(4);
         let one = self.prng.below(self.nodes.len() as u64) as usize;
         let victims = if all {
@@ -365,9 +370,9 @@ impl World {
 
     pub fn power_off(&mut self, index: usize) {
         let node = &mut self.nodes[index];
-        node.bft = None;
+        node.party = None;
         node.flushing = None;
-        node.executed = 0;
+        node.read = None;
         let (kept, last) = (node.disk.durable().through().0, node.disk.last_lsn().0);
         let survivor = kept + self.prng.below(last - kept + 1);
         node.disk.crash(Lsn(survivor));
@@ -382,66 +387,12 @@ impl World {
         }
     }
 
-    /// No more faults, except that the liars go on. Then honest members must be served and agree in time.
-    pub fn heal(&mut self, patience: u64) -> Result<(), String> {
+    pub fn end_faults(&mut self) {
         self.is_healed = true;
         (self.plan.lost, self.plan.doubled) = (0, 0);
         self.plan.delay = (MILLISECOND, 2 * MILLISECOND);
-        let honest: Vec<_> = (0..self.nodes.len())
-            .filter(|it| self.is_honest(*it))
-            .collect();
         for index in 0..self.nodes.len() {
-            if self.nodes[index].bft.is_none() {
-                self.start(index);
-            }
+            self.after(0, Event::Start(index));
         }
-        let mut wanted = Vec::new();
-        for index in &honest {
-            wanted.push((*index, None));
-        }
-        let end = self.now + patience;
-        while self.now < end {
-            self.run_until(self.now + SECOND)?;
-            for (index, text) in &mut wanted {
-                if text.is_none() {
-                    *text = self.append(*index)?;
-                }
-            }
-            let is_served = (wanted.iter())
-                .all(|(_, text)| text.as_ref().is_some_and(|text| self.checks.is_found(text)));
-            let ends = honest.iter().filter_map(|it| self.nodes[*it].bft.as_ref());
-            let ends: Vec<_> = ends.map(|bft| bft.view().certified).collect();
-            let (least, most) = (ends.iter().min(), ends.iter().max());
-            if is_served
-                && most
-                    .zip(least)
-                    .is_some_and(|(most, least)| most - least < 100)
-            {
-                return Ok(());
-            }
-        }
-        Err(format!("no progress: {}", self.describe()))
-    }
-
-    fn describe(&self) -> String {
-        let members = self.nodes.iter().enumerate().map(|(index, node)| {
-            let Some(bft) = &node.bft else {
-                return format!("\n{index} is off");
-            };
-            let view = bft.view();
-            let slots: Vec<_> = bft.open_slots().collect();
-            format!("\n{index} {view:?} {slots:?}")
-        });
-        format!("{:?}{}", self.plan, members.collect::<String>())
-    }
-}
-
-fn keys(index: usize, plan: &Plan) -> Keys {
-    let is_honest = plan.liars >> index & 1 == 0;
-    Keys {
-        me: Signer(index as u8),
-        members: plan.sizes.members,
-        bug: plan.bug.filter(|_| is_honest),
-        checked: Rc::default(),
     }
 }

@@ -9,7 +9,7 @@ use super::outbox::To;
 use super::record::Record;
 use super::slot::{Executed, Slot};
 use super::state::Checkpoint;
-use super::statement::{Kind, Signed, Signer, Statement};
+use super::statement::{Kind, Signed, Signer, Statement, Verifier};
 use super::view::Trouble;
 use super::{BFT_WINDOW, Sequence};
 use alloc::sync::Arc;
@@ -20,7 +20,7 @@ const PIPELINE: usize = BFT_WINDOW / 2;
 impl Bft {
     pub(super) fn on_request(&mut self, from: Signer, request: Request) {
         let is_new = self.requests.has_room(&request, &self.state.numbers);
-        if !is_new || !self.trust(from, 1, |keys, _| is_signed(&request, keys)) {
+        if !is_new || !self.trust(|keys, _| is_signed(&request, keys)) {
             return;
         }
         let leader = self.leader();
@@ -53,7 +53,7 @@ impl Bft {
             let strangers = batch.requests().iter();
             let strangers = strangers.filter(|request| !known(request, self));
             let strangers: alloc::vec::Vec<_> = strangers.cloned().collect();
-            let is_valid = self.trust(from, 1 + strangers.len(), |keys, _| {
+            let is_valid = self.trust(|keys, _| {
                 keys.is_valid(vote.signer, &vote.statement, &vote.signature)
                     && strangers.iter().all(|request| is_signed(request, keys))
             });
@@ -68,6 +68,8 @@ impl Bft {
 
     fn choose(&mut self, sequence: Sequence, batch: &Arc<Batch>) {
         let now = self.now;
+        // Lost votes are asked for long before patience ends.
+        self.ask_at = self.ask_at.min(now + self.start.settings.asking);
         if let Some(slot) = self.slot(sequence) {
             slot.chosen = Some(batch.digest());
             slot.chosen_at = now;
@@ -96,18 +98,21 @@ impl Bft {
             _ => self.is_agreeing(view),
         };
         let is_known_liar = vote.signer.index() < 32 && self.liars >> vote.signer.0 & 1 == 1;
+        let quorum = self.sizes.quorum;
         let votes = self.slot(sequence).and_then(|slot| slot.votes(kind));
         let Some(votes) = votes.filter(|_| is_current) else {
             return;
         };
         let known = votes.of(vote.signer).map(|(digest, _)| *digest);
-        if known == Some(digest) || known.is_some() && is_known_liar {
-            return;
-        }
-        let check = |keys: &dyn super::Signatures| {
-            keys.is_valid(vote.signer, &vote.statement, &vote.signature)
+        let is_news = match known {
+            Some(known) => known != digest && !is_known_liar,
+            None => votes.count(&digest) < quorum,
         };
-        if !self.trust(from, 1, |keys, _| check(keys)) {
+        let is_true = |keys: &dyn Verifier, _: &_| match kind {
+            Kind::Commit => vote.signer == from,
+            _ => keys.is_valid(vote.signer, &vote.statement, &vote.signature),
+        };
+        if !is_news || !self.trust(is_true) {
             return;
         }
         match known {
@@ -137,7 +142,7 @@ impl Bft {
                 self.maybe_accept(index);
                 self.maybe_commit(index);
             }
-            while self.trouble.is_none() && self.maybe_execute() {}
+            while self.trouble.is_none() && self.state.agreed.is_none() && self.maybe_execute() {}
         }
         while self.trouble.is_none() && self.maybe_certify() {}
     }
@@ -145,7 +150,7 @@ impl Bft {
     fn maybe_accept(&mut self, index: usize) {
         let (sequence, leader) = (self.sequence_at(index), self.leader());
         let slot = &mut self.slots[index];
-        let Some(batch) = slot.batch().cloned().filter(|_| !slot.is_accepted) else {
+        let Some(batch) = slot.batch().filter(|_| !slot.is_accepted).cloned() else {
             return;
         };
         let executed = slot.executed.as_ref();
@@ -262,13 +267,17 @@ impl Bft {
     /// The leader gives the next number to what waits.
     pub(super) fn maybe_propose(&mut self) {
         while self.leader() == self.me && self.is_agreeing(self.view) {
-            let mut state = self.state.clone();
+            let mut numbers = self.state.numbers.clone();
             let mut next = None;
             for index in 0..self.slots.len() {
                 let sequence = self.sequence_at(index);
                 let slot = &self.slots[index];
                 match (slot.batch(), slot.chosen) {
-                    (Some(batch), _) if sequence > state.sequence => state.apply(batch),
+                    (Some(batch), _) if sequence > self.state.sequence => {
+                        for request in batch.requests() {
+                            request.count(&mut numbers);
+                        }
+                    }
                     (Some(_), _) => {}
                     (None, None) if sequence > self.opening.through => {
                         next = Some(sequence);
@@ -278,11 +287,11 @@ impl Bft {
                     (None, _) => return,
                 }
             }
-            let under_way = state.sequence - self.state.sequence;
-            let Some(sequence) = next.filter(|_| (under_way as usize) < PIPELINE) else {
+            let last = self.state.sequence + PIPELINE as u64;
+            let Some(sequence) = next.filter(|next| *next <= last) else {
                 return;
             };
-            let requests = self.requests.next_batch(state.numbers);
+            let requests = self.requests.next_batch(numbers);
             if requests.is_empty() {
                 return;
             }
@@ -296,6 +305,6 @@ impl Bft {
     }
 }
 
-fn is_signed(request: &Request, keys: &dyn super::Signatures) -> bool {
+fn is_signed(request: &Request, keys: &dyn Verifier) -> bool {
     keys.is_valid(request.author, &request.statement(), &request.signature)
 }

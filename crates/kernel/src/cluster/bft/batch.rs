@@ -40,6 +40,13 @@ impl Request {
         entry_digest(self.author, self.number, &self.text)
     }
 
+    /// Counts it in the numbers of the members' last entries, if it is its author's next one.
+    pub fn count(&self, numbers: &mut [u64]) -> bool {
+        let last = numbers.get_mut(self.author.index());
+        let last = last.filter(|last| **last + 1 == self.number);
+        last.map(|last| *last = self.number).is_some()
+    }
+
     pub fn bytes(&self) -> usize {
         FRAME_BYTES + self.text.len()
     }

@@ -31,7 +31,7 @@ impl Bft {
     pub(super) fn maybe_ask(&mut self) {
         for request in self
             .requests
-            .overdue(self.me, self.now, self.settings.telling)
+            .overdue(self.me, self.now, self.start.settings.telling)
         {
             self.outbox.reply(To::All, &Message::Request(request));
         }
@@ -44,9 +44,16 @@ impl Bft {
             return;
         }
         let is_changing = matches!(self.stage, Stage::Changing { .. });
-        let is_busy =
-            is_changing || self.requests.count() > 0 || self.slots.iter().any(Slot::is_open);
-        self.ask_at = self.now + if is_busy { self.settings.asking } else { IDLE };
+        let is_busy = is_changing
+            || !self.reads.is_empty()
+            || self.requests.count() > 0
+            || self.slots.iter().any(Slot::is_open);
+        self.ask_at = self.now
+            + if is_busy {
+                self.start.settings.asking
+            } else {
+                IDLE
+            };
         let others = self.sizes.members as u8;
         self.asked = (self.asked + 1) % others;
         if self.asked == self.me.0 {
@@ -65,6 +72,7 @@ impl Bft {
             asked: Signer(self.asked),
         };
         self.outbox.reply(To::All, &Message::Status(status));
+        self.repeat_reads();
     }
 
     /// Whose reasons for which view are here.
@@ -180,19 +188,14 @@ impl Bft {
     }
 
     /// The next batch, which a quorum has executed long ago.
-    pub(super) fn on_decided(
-        &mut self,
-        from: Signer,
-        batch: Arc<Batch>,
-        checkpoint: Arc<Checkpoint>,
-    ) {
+    pub(super) fn on_decided(&mut self, batch: Arc<Batch>, checkpoint: Arc<Checkpoint>) {
         let before = self.ledger.newest().state.clone();
         if checkpoint.state.sequence != before.sequence + 1 {
             return;
         }
         let mut state = before.clone();
         state.apply(&batch);
-        if state != checkpoint.state || !self.trust_checkpoint(from, &checkpoint) {
+        if state != checkpoint.state || !self.trust_checkpoint(&checkpoint) {
             return;
         }
         if !self.adopt(&checkpoint) {
@@ -210,23 +213,25 @@ impl Bft {
     pub(super) fn on_checkpoint(&mut self, from: Signer, checkpoint: Arc<Checkpoint>) {
         // Whoever is asked may lie and leave out what it has. All keep so many batches at least.
         let missed = (checkpoint.state.sequence).saturating_sub(self.ledger.sequence());
-        let is_needed = missed > BFT_WINDOW as u64 && from.0 == self.asked;
-        if !is_needed || !self.trust_checkpoint(from, &checkpoint) || !self.adopt(&checkpoint) {
+        let was_asked = from.0 == self.asked || self.is_second_hearing();
+        let is_needed = match checkpoint.state.agreed {
+            Some(_) => missed > 0,
+            None => missed > BFT_WINDOW as u64 && was_asked,
+        };
+        if !is_needed || !self.trust_checkpoint(&checkpoint) || !self.adopt(&checkpoint) {
             return;
         }
         self.outbox.record(Record::Checkpoint(checkpoint.clone()));
-        self.ledger.jump(checkpoint, None);
+        self.ledger.jump(checkpoint);
         let members = self.sizes.members;
         let slots = self.slots.iter_mut();
         slots.for_each(|slot| *slot = Slot::new(members));
         self.ask_at = self.ask_at.min(self.now + SOON);
     }
 
-    fn trust_checkpoint(&mut self, from: Signer, checkpoint: &Checkpoint) -> bool {
-        let signatures = checkpoint.proof.0.len();
-        self.trust(from, signatures, |keys, sizes| {
-            checkpoint.is_valid(keys, sizes)
-        })
+    fn trust_checkpoint(&mut self, checkpoint: &Checkpoint) -> bool {
+        checkpoint.state.era == self.state.era
+            && self.trust(|keys, sizes| checkpoint.is_valid(keys, sizes))
     }
 
     /// Goes on from a state that a quorum has signed, unless this member knows better.

@@ -3,7 +3,7 @@
 use super::batch::entry_digest;
 use super::ledger::Decided;
 use super::state::{Checkpoint, chain};
-use super::statement::{Signatures, Signer};
+use super::statement::{Signer, Verifier};
 use super::{BFT_BATCH_BYTES, BFT_TEXT_BYTES_MAX, Sizes};
 use crate::base::digest::Digest;
 use crate::cluster::raft::{Reader, Unreadable, Writer};
@@ -29,6 +29,8 @@ pub enum Forged {
     Signatures,
     /// The entry does not lead to what was signed.
     Entry,
+    /// A change of the members lacks signatures.
+    Members,
 }
 
 impl Certificate {
@@ -63,8 +65,8 @@ impl Certificate {
         (self.checkpoint.state.entries).saturating_sub(self.behind.len() as u64)
     }
 
-    pub fn verify(&self, keys: &dyn Signatures, sizes: &Sizes) -> Result<(), Forged> {
-        if self.checkpoint.state.sequence == 0 || !self.checkpoint.is_valid(keys, sizes) {
+    pub fn verify(&self, keys: &dyn Verifier, sizes: &Sizes) -> Result<(), Forged> {
+        if !self.checkpoint.is_valid(keys, sizes) {
             return Err(Forged::Signatures);
         }
         let entry = entry_digest(self.author, self.number, &self.text);
@@ -111,6 +113,7 @@ impl fmt::Display for Forged {
         f.write_str(match self {
             Self::Signatures => "too few members have signed it",
             Self::Entry => "the members have signed something else",
+            Self::Members => "earlier members have not agreed to those who signed it",
         })
     }
 }

@@ -4,7 +4,6 @@
 //! others need it no more than one that is silent, and its next chance comes with the next view.
 
 use super::catching_up::SOON;
-use super::credit::Charge;
 use super::machine::Bft;
 use super::message::Message;
 use super::opening::{NewView, Opening, ViewChange};
@@ -53,7 +52,8 @@ impl Bft {
     pub(super) fn change_at(&self) -> Option<Instant> {
         let since = match self.stage {
             Stage::Agreeing => {
-                let waits = |slot: &&Slot| slot.chosen.is_some() && slot.executed.is_none();
+                // Also one that was executed here: without a new view, it may never get its certificate.
+                let waits = |slot: &&Slot| slot.chosen.is_some();
                 let slots = self.slots.iter().filter(waits).map(|slot| slot.chosen_at);
                 let request = self.requests.waiting_since(&self.state.numbers);
                 slots.chain(request).min()
@@ -65,7 +65,7 @@ impl Bft {
 
     fn patience(&self) -> Duration {
         let factor = 1 << self.attempts.min(DOUBLINGS_MAX);
-        Duration::from_nanos(self.settings.patience.as_nanos() * factor)
+        Duration::from_nanos(self.start.settings.patience.as_nanos() * factor)
     }
 
     pub(super) fn mind_time(&mut self) {
@@ -123,18 +123,16 @@ impl Bft {
         }
     }
 
-    pub(super) fn on_view_change(&mut self, from: Signer, change: Arc<ViewChange>) {
+    pub(super) fn on_view_change(&mut self, change: Arc<ViewChange>) {
         let known = self.changes.get(change.signer.index());
         let Some(known) = known.map(|known| known.as_ref().map(|known| known.view)) else {
             return;
         };
         let is_newer = self.is_ahead(change.view) && known.is_none_or(|it| it < change.view);
         let place = self.candidate.as_ref().and_then(|it| it.misses(&change));
+        let first = self.lineage.present().first.clone();
         if !is_newer && place.is_none()
-            || !self.pay(from, Charge::ViewChange)
-            || !self.trust(from, change.signatures(), |keys, sizes| {
-                change.is_valid(keys, sizes)
-            })
+            || !self.trust(|keys, sizes| change.is_valid(keys, sizes, &first))
         {
             return;
         }
@@ -190,7 +188,7 @@ impl Bft {
         }
     }
 
-    pub(super) fn on_new_view(&mut self, from: Signer, new: Arc<NewView>) {
+    pub(super) fn on_new_view(&mut self, new: Arc<NewView>) {
         let is_known = self
             .candidate
             .as_ref()
@@ -201,7 +199,7 @@ impl Bft {
             || !self.is_ahead(new.view)
             // Else a liar could name a view that comes long after the next one, and this member would wait for that.
             || wanted <= self.sizes.faulty
-            || !self.trust(from, 1, |keys, sizes| new.is_valid(keys, sizes))
+            || !self.trust(|keys, sizes| new.is_valid(keys, sizes))
         {
             return;
         }

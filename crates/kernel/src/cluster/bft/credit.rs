@@ -8,6 +8,7 @@ use crate::base::token_bucket::TokenBucket;
 pub enum Charge {
     /// Somebody asks what it misses.
     Question,
+    Read,
     /// Somebody wants another leader, which is a lot of arithmetic even if all of it is right.
     ViewChange,
     /// Signatures in a message. What turns out to be right is given back.
@@ -16,6 +17,7 @@ pub enum Charge {
 
 /// What can be had in a second, and at once.
 const QUESTIONS: (u64, u64) = (50, 200);
+const READS: (u64, u64) = (1000, 64);
 const VIEW_CHANGES: (u64, u64) = (5, 64);
 const SIGNATURES: (u64, u64) = (50, 256);
 
@@ -27,6 +29,7 @@ const _: () = {
 
 pub struct Credit {
     questions: TokenBucket,
+    reads: TokenBucket,
     view_changes: TokenBucket,
     signatures: TokenBucket,
 }
@@ -36,6 +39,7 @@ impl Default for Credit {
         let bucket = |(rate, burst)| TokenBucket::new(rate, burst);
         Self {
             questions: bucket(QUESTIONS),
+            reads: bucket(READS),
             view_changes: bucket(VIEW_CHANGES),
             signatures: bucket(SIGNATURES),
         }
@@ -57,6 +61,7 @@ impl Credit {
     const fn bucket(&mut self, charge: Charge) -> (&mut TokenBucket, u64) {
         match charge {
             Charge::Question => (&mut self.questions, 1),
+            Charge::Read => (&mut self.reads, 1),
             Charge::ViewChange => (&mut self.view_changes, 1),
             Charge::Signatures(count) => (&mut self.signatures, count as u64),
         }

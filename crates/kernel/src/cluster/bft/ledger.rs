@@ -2,7 +2,6 @@
 
 use super::batch::Batch;
 use super::state::{Checkpoint, State};
-use super::statement::Signer;
 use super::{BFT_LEDGER_BATCHES_MAX, BFT_WINDOW, Sequence};
 use crate::storage::log::Lsn;
 use alloc::collections::VecDeque;
@@ -19,15 +18,14 @@ pub struct Decided {
 impl Decided {
     fn bytes(&self) -> usize {
         let signatures = 65 * self.checkpoint.proof.0.len();
-        self.batch.bytes() + signatures + 16 * self.before.numbers.len() + 256
+        let consents = 70 * self.before.consents.len();
+        self.batch.bytes() + signatures + consents + 16 * self.before.numbers.len() + 256
     }
 }
 
 pub struct Ledger {
     newest: Arc<Checkpoint>,
-    /// The record of the checkpoint that it began with, if that is not the first one.
-    began_at: Option<Lsn>,
-    /// One behind the other, up to the newest.
+    /// In their order; some are missing where this member was away.
     batches: VecDeque<Kept>,
     bytes: usize,
     pub bytes_max: usize,
@@ -45,7 +43,6 @@ impl Ledger {
     pub const fn new(newest: Arc<Checkpoint>, bytes_max: usize) -> Self {
         Self {
             newest,
-            began_at: None,
             batches: VecDeque::new(),
             bytes: 0,
             bytes_max,
@@ -66,11 +63,6 @@ impl Ledger {
     }
 
     pub fn add(&mut self, decided: Arc<Decided>, record: Option<Lsn>) {
-        if decided.before.sequence != self.sequence() {
-            // The log of a restarted member begins somewhere.
-            self.batches.clear();
-            self.bytes = 0;
-        }
         self.newest = decided.checkpoint.clone();
         self.bytes += decided.bytes();
         self.batches.push_back(Kept { decided, record });
@@ -84,59 +76,42 @@ impl Ledger {
     }
 
     /// Goes on from there; what is between is missing here.
-    pub fn jump(&mut self, checkpoint: Arc<Checkpoint>, record: Option<Lsn>) {
+    pub fn jump(&mut self, checkpoint: Arc<Checkpoint>) {
         self.newest = checkpoint;
-        self.began_at = record;
-        self.batches.clear();
-        self.bytes = 0;
-        self.given = self.sequence();
+    }
+
+    /// Where that batch is, or the next one.
+    fn place(&self, sequence: Sequence) -> Result<usize, usize> {
+        let of = |kept: &Kept| kept.decided.checkpoint.state.sequence;
+        self.batches.binary_search_by_key(&sequence, of)
     }
 
     pub fn get(&self, sequence: Sequence) -> Option<&Arc<Decided>> {
-        let first = self.sequence() + 1 - self.batches.len() as u64;
-        let index = usize::try_from(sequence.checked_sub(first)?).ok()?;
-        self.batches.get(index).map(|kept| &kept.decided)
-    }
-
-    /// The batch with that entry.
-    pub fn find(&self, author: Signer, number: u64) -> Option<&Arc<Decided>> {
-        let of = |state: &State| state.numbers.get(author.index()).copied();
-        let index = self.batches.partition_point(|kept| {
-            let last = of(&kept.decided.checkpoint.state);
-            last.is_some_and(|last| last < number)
-        });
-        let decided = &self.batches.get(index)?.decided;
-        (of(&decided.before)? < number).then_some(decided)
+        Some(&self.batches[self.place(sequence).ok()?].decided)
     }
 
     /// The next batch for the layer above.
     pub fn next(&mut self) -> Option<Arc<Decided>> {
-        let first = self.sequence() + 1 - self.batches.len() as u64;
-        let next = self.get((self.given + 1).max(first))?.clone();
+        if self.given == self.sequence() {
+            return None;
+        }
+        let (Ok(place) | Err(place)) = self.place(self.given + 1);
+        let next = self.batches.get(place)?.decided.clone();
         self.given = next.checkpoint.state.sequence;
         Some(next)
     }
 
     pub fn on_written(&mut self, sequence: Sequence, record: Lsn) {
-        let first = self.sequence() + 1 - self.batches.len() as u64;
-        let index = sequence.checked_sub(first);
-        let index = index.and_then(|index| usize::try_from(index).ok());
-        if let Some(kept) = index.and_then(|index| self.batches.get_mut(index)) {
-            kept.record = Some(record);
+        if let Ok(place) = self.place(sequence) {
+            self.batches[place].record = Some(record);
         }
-    }
-
-    pub const fn on_jump_written(&mut self, record: Lsn) {
-        self.began_at = Some(record);
     }
 
     /// The oldest record that is needed, if there are older ones that are not.
     pub fn oldest_record(&self) -> Option<Lsn> {
         // A number is open together with so many before it: what was voted for it may stand before these.
-        match self.batches.len() > BFT_WINDOW {
-            true => self.batches.front()?.record,
-            false => self.began_at,
-        }
+        let oldest = self.batches.front()?.record;
+        oldest.filter(|_| self.batches.len() > BFT_WINDOW)
     }
 }
 
@@ -168,10 +143,5 @@ mod tests {
         }
         grow(&mut ledger, 90);
         assert_eq!(ledger.oldest_record(), Some(Lsn(10)));
-
-        let newest = ledger.newest().clone();
-        ledger.jump(newest, Some(Lsn(100)));
-        grow(&mut ledger, 101);
-        assert_eq!(ledger.oldest_record(), Some(Lsn(100)));
     }
 }

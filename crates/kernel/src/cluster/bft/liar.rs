@@ -4,6 +4,7 @@
 //! signed as well as anything.
 
 use super::batch::{Batch, Request};
+use super::machine::Bft;
 use super::message::Message;
 use super::opening::{NewView, Prepared, ViewChange};
 use super::state::Checkpoint;
@@ -11,7 +12,6 @@ use super::statement::{Kind, Proof, Signatures, Signed, Signer, Statement};
 use super::{BFT_LIAR_MEMORY, Sizes};
 use crate::base::digest::Digest;
 use crate::base::prng::Prng;
-use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::sync::Arc;
 use alloc::vec;
@@ -32,7 +32,7 @@ pub enum Lie {
     Replay,
     /// It asks for new leaders, says wrongly what was prepared, and begins views that nobody wants.
     ForgeViews,
-    /// It signs states that do not exist, and shows them to others.
+    /// It signs states that do not exist, shows them to others, and tells readers that the ledger is empty.
     ForgeCheckpoints,
     /// It also votes in the name of the others.
     Impersonate,
@@ -55,13 +55,22 @@ impl Lie {
     ];
 }
 
+#[derive(Clone, Debug)]
+pub struct Lies {
+    pub ways: Vec<Lie>,
+    /// Numbers of the nodes that lie with it.
+    pub accomplices: Vec<u8>,
+    pub seed: u64,
+}
+
 pub struct Liar {
     me: Signer,
     sizes: Sizes,
     /// Members that lie with it, by their bits.
     accomplices: u32,
-    lies: Vec<Lie>,
-    keys: Box<dyn Signatures>,
+    pub lies: Lies,
+    keys: Arc<dyn Signatures>,
+    first: Arc<Checkpoint>,
     prng: Prng,
     /// Batches and what half of the others are told instead. All accomplices think of the same.
     twins: VecDeque<(Digest, Arc<Batch>)>,
@@ -70,20 +79,20 @@ pub struct Liar {
 }
 
 impl Liar {
-    pub fn new(
-        me: Signer,
-        sizes: Sizes,
-        (lies, accomplices): (Vec<Lie>, u32),
-        keys: Box<dyn Signatures>,
-        seed: u64,
-    ) -> Self {
+    pub fn new(bft: &Bft, lies: Lies) -> Self {
+        let era = bft.lineage.present();
+        let signers = lies
+            .accomplices
+            .iter()
+            .filter_map(|it| era.members.signer(*it));
         Self {
-            me,
-            sizes,
-            accomplices: accomplices | 1 << me.0,
+            me: bft.me,
+            sizes: era.members.sizes(),
+            accomplices: signers.fold(1 << bft.me.0, |bits, it| bits | 1 << it.0),
+            keys: bft.keys(),
+            first: era.first.clone(),
+            prng: Prng::new(lies.seed),
             lies,
-            keys,
-            prng: Prng::new(seed),
             twins: VecDeque::new(),
             held: VecDeque::new(),
             heard: VecDeque::new(),
@@ -101,7 +110,7 @@ impl Liar {
     /// What that member is told instead.
     pub fn tell(&mut self, to: Signer, bytes: Arc<[u8]>) -> Vec<Arc<[u8]>> {
         let mut told = vec![bytes];
-        for lie in self.lies.clone() {
+        for lie in self.lies.ways.clone() {
             let before = core::mem::take(&mut told);
             for bytes in before {
                 told.extend(self.lie(lie, to, bytes));
@@ -228,7 +237,7 @@ impl Liar {
     }
 
     fn forge_view(&mut self, message: Message) -> Vec<Arc<[u8]>> {
-        let first = Arc::new(Checkpoint::first(self.sizes.members));
+        let first = self.first.clone();
         let change_of = |signer, view| {
             let change = ViewChange::new(signer, view, first.clone(), Vec::new(), &*self.keys);
             Arc::new(change)
@@ -245,7 +254,7 @@ impl Liar {
             Message::Vote(vote) if vote.statement.kind == Kind::Commit => {
                 let mut prepared = Prepared {
                     view: vote.statement.view,
-                    sequence: 1,
+                    sequence: first.state.sequence + 1,
                     digest: Batch::new(Vec::new()).digest(),
                     proof: Proof::default(),
                 };
@@ -272,13 +281,16 @@ impl Liar {
     }
 
     fn forge_checkpoint(&self, message: Message) -> Vec<Arc<[u8]>> {
+        if let Message::Reach(number, _) = message {
+            return vec![Message::Reach(number, 0).bytes()];
+        }
         let Message::Vote(vote) = &message else {
             return vec![message.bytes()];
         };
         if vote.statement.kind != Kind::Executed {
             return vec![message.bytes()];
         }
-        let mut checkpoint = Checkpoint::first(self.sizes.members);
+        let mut checkpoint = Checkpoint::clone(&self.first);
         checkpoint.state.sequence = vote.statement.sequence + 100;
         checkpoint.proof = self.forged_proof(&checkpoint.state.statement());
         let wrong = self.sign(checkpoint.state.statement());

@@ -1,34 +1,41 @@
 //! One member: what it gets, what it gives, and who handles it.
 
 use super::batch::Request;
+use super::change::Consent;
 use super::changing::{Candidate, Entered, Stage};
+use super::checking::Checking;
 use super::credit::{Charge, Credit};
 use super::ledger::{Decided, Ledger};
+use super::lineage::Lineage;
+use super::members::{Member, Members};
 use super::message::Message;
 use super::opening::{Opening, ViewChange};
 use super::outbox::{Outbox, To};
+use super::reading::Reads;
 use super::record::Record;
-use super::recovery::Recovery;
+use super::recovery::Recovered;
 use super::requests::Requests;
 use super::slot::Slot;
 use super::state::State;
-use super::statement::{Kind, Signatures, Signed, Signer, Statement};
+use super::statement::{Keyring, Kind, Signatures, Signed, Signer, Statement};
 use super::view::{Counters, Trouble};
-use super::{BFT_TEXT_BYTES_MAX, Refusal, Sequence, Settings, Sizes, View};
+use super::{BFT_TEXT_BYTES_MAX, EraNumber, Refusal, Sequence, Settings, Sizes, View};
 use crate::base::digest::Digest;
 use crate::base::time::Instant;
-use crate::cluster::raft::Unreadable;
 use crate::storage::log::{Durable, Lsn};
-use alloc::boxed::Box;
-use alloc::collections::VecDeque;
+use alloc::collections::{BTreeMap, VecDeque};
+use alloc::rc::Rc;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 pub struct Bft {
     pub(super) me: Signer,
     pub(super) sizes: Sizes,
-    pub(super) settings: Settings,
-    pub(super) keys: Box<dyn Signatures>,
+    pub(super) start: Start,
+    pub(super) lineage: Lineage,
+    pub(super) keys: Arc<dyn Signatures>,
+    pub(super) checking: Checking,
+    pub(super) reads: Reads,
     pub(super) now: Instant,
     /// The view that it takes part in, or wants.
     pub(super) view: View,
@@ -50,6 +57,7 @@ pub struct Bft {
     pub(super) requests: Requests,
     pub(super) outbox: Outbox,
     pub(super) view_record: Option<Lsn>,
+    pub(super) handover_records: BTreeMap<EraNumber, Lsn>,
     pub(super) credits: Vec<Credit>,
     pub(super) ask_at: Instant,
     pub(super) asked: u8,
@@ -61,24 +69,26 @@ pub struct Bft {
     pub(super) counters: Counters,
 }
 
+#[derive(Clone)]
 pub struct Start {
-    pub me: Signer,
-    pub sizes: Sizes,
+    pub own: Member,
+    pub founders: Members,
     pub settings: Settings,
-    pub keys: Box<dyn Signatures>,
+    pub keyring: Rc<dyn Keyring>,
 }
 
 impl Bft {
-    /// `recovery` has learnt all records of the log on the disk.
-    pub fn new(recovery: Recovery, start: Start, now: Instant) -> Self {
-        let members = start.sizes.members;
-        let ledger_bytes_max = start.settings.ledger_bytes_max;
-        let recovered = recovery.finish(members, ledger_bytes_max);
+    pub(super) fn resume(recovered: Recovered, start: Start, now: Instant) -> Self {
+        let era = recovered.lineage.present();
+        let (me, members) = (era.signer(&start.own), era.members.list().len());
         let mut bft = Self {
-            me: start.me,
-            sizes: start.sizes,
-            settings: start.settings,
-            keys: start.keys,
+            me,
+            sizes: (start.settings.sizes)(members),
+            keys: start.keyring.keys(era),
+            start,
+            lineage: recovered.lineage,
+            checking: Checking::default(),
+            reads: Reads::default(),
             now,
             view: recovered.view,
             stage: match recovered.is_entered {
@@ -94,18 +104,21 @@ impl Bft {
             ledger: recovered.ledger,
             slots: recovered.slots,
             requests: Requests::new(members),
-            outbox: Outbox::default(),
+            outbox: recovered.outbox,
+            handover_records: recovered.handover_records,
             view_record: None,
             credits: (0..members).map(|_| Credit::default()).collect(),
             ask_at: now,
-            asked: start.me.0,
+            asked: me.0,
             told: alloc::vec![(0, 0, false); members],
             trouble: None,
             liars: 0,
             counters: Counters::default(),
         };
         for request in recovered.requests {
-            let tell_at = now + bft.settings.asking;
+            // It may have been signed in an earlier era.
+            let request = Request::new(me, request.number, request.text, &*bft.keys);
+            let tell_at = now + bft.start.settings.asking;
             if bft.requests.has_room(&request, &bft.state.numbers) {
                 bft.requests.add(request.clone(), now, tell_at);
                 bft.outbox.record(Record::Request(request));
@@ -117,22 +130,35 @@ impl Bft {
 
     /// Wants an entry in the ledger; its number tells it from this member's other ones.
     pub fn append(&mut self, now: Instant, text: &[u8]) -> Result<u64, Refusal> {
-        self.now = now;
-        if self.trouble.is_some() {
-            return Err(Refusal::Stopped);
+        match Consent::parse(text) {
+            // It may come from a stranger, through an application that runs on all nodes.
+            Some(_) => Err(Refusal::Reserved),
+            None => self.request(now, text),
         }
+    }
+
+    pub(super) const fn check_membership(&self) -> Result<(), Refusal> {
+        match (self.trouble, self.me) {
+            (Some(_), _) => Err(Refusal::Stopped),
+            (_, Signer::OUTSIDER) => Err(Refusal::Outsider),
+            _ => Ok(()),
+        }
+    }
+
+    pub(super) fn request(&mut self, now: Instant, text: &[u8]) -> Result<u64, Refusal> {
+        self.now = now;
+        self.check_membership()?;
         if text.len() > BFT_TEXT_BYTES_MAX {
             return Err(Refusal::TooLong);
         }
-        let executed = self.state.numbers.get(self.me.index());
-        let executed = executed.copied().unwrap_or_default();
+        let executed = self.state.number(self.me);
         let number = self.requests.last_number(self.me);
         let number = number.unwrap_or_default().max(executed) + 1;
         let request = Request::new(self.me, number, text.into(), &*self.keys);
         if !self.requests.has_room(&request, &self.state.numbers) {
             return Err(Refusal::Full);
         }
-        let tell_at = now + self.settings.telling;
+        let tell_at = now + self.start.settings.telling;
         self.requests.add(request.clone(), now, tell_at);
         self.outbox.record(Record::Request(request.clone()));
         let leader = self.sizes.leader(self.view);
@@ -142,34 +168,24 @@ impl Bft {
         Ok(number)
     }
 
-    /// Takes a message that the transport says is from that member.
-    pub fn receive(&mut self, now: Instant, from: Signer, bytes: &[u8]) -> Result<(), Unreadable> {
-        self.now = now;
-        if from == self.me || from.index() >= self.sizes.members || self.trouble.is_some() {
-            return Ok(());
-        }
-        let message = Message::parse(bytes).inspect_err(|_| self.counters.unreadable += 1)?;
-        self.hear(from, message);
-        self.go_on();
-        Ok(())
-    }
-
-    fn hear(&mut self, from: Signer, message: Message) {
+    pub(super) fn hear(&mut self, from: Signer, message: Message) {
         match message {
             Message::Request(request) => self.on_request(from, request),
             Message::Proposal(vote, batch) => self.on_proposal(from, &vote, batch),
             Message::Vote(vote) => self.on_vote(from, &vote),
-            Message::ViewChange(change) => self.on_view_change(from, change),
-            Message::NewView(new) => self.on_new_view(from, new),
+            Message::ViewChange(change) => self.on_view_change(change),
+            Message::NewView(new) => self.on_new_view(new),
             Message::Status(status) => self.on_status(from, &status),
             Message::Content(sequence, batch) => self.on_content(sequence, batch),
-            Message::Decided(batch, checkpoint) => self.on_decided(from, batch, checkpoint),
+            Message::Decided(batch, checkpoint) => self.on_decided(batch, checkpoint),
             Message::Checkpoint(checkpoint) => self.on_checkpoint(from, checkpoint),
+            Message::Read(number) => self.on_read(from, number),
+            Message::Reach(number, reach) => self.on_reach(from, number, reach),
         }
     }
 
     /// Does what is due, and what waited for the disk.
-    pub fn step(&mut self, now: Instant, durable: Durable) {
+    pub(super) fn step(&mut self, now: Instant, durable: Durable) {
         self.now = now;
         self.outbox.on_durable(durable);
         loop {
@@ -183,7 +199,7 @@ impl Bft {
                 _ => {}
             }
         }
-        if self.trouble.is_none() {
+        if self.is_active() {
             self.mind_time();
             self.maybe_propose();
             self.maybe_ask();
@@ -191,6 +207,9 @@ impl Bft {
     }
 
     pub fn next_deadline(&self) -> Instant {
+        if !self.is_active() {
+            return Instant::FAR_FUTURE;
+        }
         let deadlines = [self.change_at(), self.requests.next_tell(self.me)];
         let others = deadlines.into_iter().flatten().min();
         others.map_or(self.ask_at, |at| at.min(self.ask_at))
@@ -199,7 +218,7 @@ impl Bft {
     /// Gives `append` the records that are to be written, as long as it takes them.
     pub fn persist(&mut self, append: &mut dyn FnMut(&[u8]) -> Option<Lsn>) {
         let (ledger, requests) = (&mut self.ledger, &mut self.requests);
-        let view_record = &mut self.view_record;
+        let (view_record, handovers) = (&mut self.view_record, &mut self.handover_records);
         self.outbox
             .persist(append, &mut |record, lsn| match record {
                 Record::Request(request) => requests.on_written(request, lsn),
@@ -207,7 +226,9 @@ impl Bft {
                 Record::Decided(decided) => {
                     ledger.on_written(decided.checkpoint.state.sequence, lsn);
                 }
-                Record::Checkpoint(_) => ledger.on_jump_written(lsn),
+                Record::Handover(last) => {
+                    handovers.insert(last.state.era, lsn);
+                }
                 _ => {}
             });
     }
@@ -222,13 +243,20 @@ impl Bft {
             self.record_view();
             return None;
         }
+        if !self.keep_lineage(oldest, durable) {
+            return None;
+        }
         let request = self.requests.oldest_record(self.me);
         Some(request.map_or(oldest, |request| request.min(oldest)))
     }
 
-    /// The next message to send. What does not arrive is asked for again.
-    pub fn next_message(&mut self) -> Option<(Signer, Arc<[u8]>)> {
-        self.outbox.next(self.me, self.sizes.members)
+    pub const fn lineage(&self) -> &Lineage {
+        &self.lineage
+    }
+
+    /// Of the present era.
+    pub fn keys(&self) -> Arc<dyn Signatures> {
+        self.keys.clone()
     }
 
     /// What the last batch has led to that this member has executed.
@@ -239,25 +267,6 @@ impl Bft {
     /// The next batch of the ledger, for the layer above.
     pub fn next_decided(&mut self) -> Option<Arc<Decided>> {
         self.ledger.next()
-    }
-
-    /// Checks so many signatures at the expense of who sent them: only what is wrong costs it credit.
-    pub(super) fn trust(
-        &mut self,
-        from: Signer,
-        signatures: usize,
-        check: impl FnOnce(&dyn Signatures, &Sizes) -> bool,
-    ) -> bool {
-        let charge = Charge::Signatures(signatures);
-        if !self.pay(from, charge) {
-            return false;
-        }
-        let is_valid = check(&*self.keys, &self.sizes);
-        match is_valid {
-            true => self.credits[from.index()].give_back(charge),
-            false => self.counters.forged += 1,
-        }
-        is_valid
     }
 
     /// Who has no credit left is not answered.

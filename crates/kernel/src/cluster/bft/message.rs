@@ -26,6 +26,9 @@ pub enum Message {
     Decided(Arc<Batch>, Arc<Checkpoint>),
     /// The same for who was away too long for that.
     Checkpoint(Arc<Checkpoint>),
+    /// How far may the ledger go? With the number of the read.
+    Read(u64),
+    Reach(u64, Sequence),
 }
 
 /// How far a member is, so that others can send what it misses.
@@ -73,6 +76,12 @@ impl Message {
                 checkpoint.emit(out);
             }
             Self::Checkpoint(checkpoint) => checkpoint.emit(out.u8(9)),
+            Self::Read(number) => {
+                out.u8(10).u64(*number);
+            }
+            Self::Reach(number, sequence) => {
+                out.u8(11).u64(*number).u64(*sequence);
+            }
         }
     }
 
@@ -99,6 +108,8 @@ impl Message {
                 Self::Decided(batch, Arc::new(Checkpoint::parse(&mut reader)?))
             }
             9 => Self::Checkpoint(Arc::new(Checkpoint::parse(&mut reader)?)),
+            10 => Self::Read(reader.u64()?),
+            11 => Self::Reach(reader.u64()?, reader.number()?),
             _ => return Err(Unreadable::Malformed),
         };
         reader.end()?;

@@ -1,8 +1,8 @@
 //! Agreement among members of which some may lie (PBFT).
 //!
-//! `Bft` is one member. Like `Raft` it does no I/O and has no clock: in each tick it is given messages and entries, then
-//! `step`; then `persist` gives records for the log on the disk, `next_message` messages for other members, and
-//! `next_decided` what was agreed on. Signatures are made and checked by who owns the keys (`Signatures`).
+//! `Bft` is one member, and `Party` its way to the others. Like `Raft` they do no I/O and have no clock: in each tick
+//! they are given messages and entries, then `step`; then `persist` gives records for the log on the disk, `next_check`
+//! signatures to check, `next_message` messages for other nodes, and `next_decided` what was agreed on.
 //!
 //! Of `n` members, `(n - 1) / 3` may do anything at all, together. Nothing is promised before it is on the disk: a
 //! message waits in the `Outbox` until all records that were written before it are durable, and even a member's own vote
@@ -15,14 +15,22 @@ mod agreeing;
 mod batch;
 mod catching_up;
 mod certificate;
+mod change;
 mod changing;
+mod checking;
 mod credit;
+mod envelope;
+mod eras;
 mod ledger;
 mod liar;
+mod lineage;
 mod machine;
+mod members;
 mod message;
 mod opening;
 mod outbox;
+mod party;
+mod reading;
 mod record;
 mod recovery;
 mod requests;
@@ -33,15 +41,23 @@ mod view;
 
 pub use batch::{Batch, Request};
 pub use certificate::{Certificate, Forged};
+pub use change::Change;
+pub use checking::Checked;
+pub use envelope::Envelope;
 pub use ledger::Decided;
-pub use liar::{Liar, Lie};
+pub use liar::{Lie, Lies};
+pub use lineage::{Era, Lineage};
 pub use machine::{Bft, Start};
+pub use members::{Member, Members, NAME_BYTES, PublicKey};
 pub use message::Message;
 pub use opening::{NewView, Prepared, ViewChange};
+pub use party::Party;
 pub use record::Record;
 pub use recovery::Recovery;
 pub use state::{Checkpoint, State};
-pub use statement::{Kind, Proof, Signature, Signatures, Signed, Signer, Statement};
+pub use statement::{
+    Keyring, Kind, Proof, Signature, Signatures, Signed, Signer, Statement, Tag, Verifier,
+};
 pub use view::{Counters, EntryView, MemberView, SlotView, Trouble, ViewOf};
 
 use crate::base::time::Duration;
@@ -64,6 +80,12 @@ limits! {
     BFT_CONTENTS_MAX = 12;
     /// Messages and batches that a member under test remembers to lie about.
     BFT_LIAR_MEMORY = 64;
+    /// Messages of one member whose signatures wait to be checked.
+    BFT_UNCHECKED_MAX = 48;
+    /// Reads that wait for a quorum; one for each session.
+    BFT_READS_MAX = 8;
+    /// Bytes of proof for all changes of the members; each certificate has them and must fit into an answer.
+    BFT_LINEAGE_BYTES = 16 * 1024;
     /// Answers to other members that wait to be sent.
     BFT_REPLIES_MAX = 8 * BFT_MEMBERS_MAX;
 }
@@ -72,6 +94,8 @@ limits! {
 pub type View = u64;
 /// The number of a batch, from 1 on.
 pub type Sequence = u64;
+/// How often the members have changed.
+pub type EraNumber = u8;
 
 /// How many members there are, how many of them may lie, and how many must agree.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -107,6 +131,8 @@ pub struct Settings {
     pub asking: Duration,
     /// Memory of the agreed batches.
     pub ledger_bytes_max: usize,
+    /// The quorum of so many members.
+    pub sizes: fn(usize) -> Sizes,
 }
 
 impl Default for Settings {
@@ -116,16 +142,26 @@ impl Default for Settings {
             telling: Duration::from_millis(250),
             asking: Duration::from_millis(100),
             ledger_bytes_max: 1 << 20,
+            sizes: Sizes::of,
         }
     }
 }
 
-/// Why an entry is not accepted.
+/// Why an entry, a read or a change of the members is not accepted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Refusal {
     Full,
     TooLong,
     Stopped,
+    Outsider,
+    /// The text would count as consent to a change.
+    Reserved,
+    TooManyReads,
+    KeyInUse,
+    NoSuchMember(u8),
+    LastMember,
+    TooManyMembers,
+    TooManyChanges,
 }
 
 impl fmt::Display for Refusal {
@@ -137,6 +173,16 @@ impl fmt::Display for Refusal {
             ),
             Self::TooLong => write!(f, "an entry has at most {BFT_TEXT_BYTES_MAX} bytes"),
             Self::Stopped => f.write_str("this node has stopped taking part; see bft status"),
+            Self::Outsider => f.write_str("this node is not a member; see bft status"),
+            Self::Reserved => f.write_str("this text is reserved for bft admit and bft remove"),
+            Self::TooManyReads => write!(f, "{BFT_READS_MAX} reads wait already; try again"),
+            Self::KeyInUse => f.write_str("a member has that key already; see bft members"),
+            Self::NoSuchMember(node) => write!(f, "node {node} is not a member; see bft members"),
+            Self::LastMember => f.write_str("the last member cannot be removed"),
+            Self::TooManyMembers => write!(f, "a ledger has at most {BFT_MEMBERS_MAX} members"),
+            Self::TooManyChanges => {
+                f.write_str("certificates have no room for another change of the members")
+            }
         }
     }
 }

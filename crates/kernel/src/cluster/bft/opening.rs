@@ -2,7 +2,7 @@
 
 use super::batch::Batch;
 use super::state::Checkpoint;
-use super::statement::{Kind, Proof, Signature, Signatures, Signer, Statement};
+use super::statement::{Kind, Proof, Signature, Signatures, Signer, Statement, Verifier};
 use super::{BFT_MEMBERS_MAX, BFT_WINDOW, Sequence, Sizes, View};
 use crate::base::digest::{Digest, Hasher, sha256};
 use crate::cluster::raft::{Reader, Unreadable, Writer};
@@ -94,14 +94,8 @@ impl ViewChange {
         }
     }
 
-    /// How many there are to check.
-    pub fn signatures(&self) -> usize {
-        let proofs = self.prepared.iter().map(|it| it.proof.0.len());
-        1 + self.checkpoint.proof.0.len() + proofs.sum::<usize>()
-    }
-
-    /// Is all of it proved?
-    pub fn is_valid(&self, keys: &dyn Signatures, sizes: &Sizes) -> bool {
+    /// Is all of it proved, in the era that began with `first`?
+    pub fn is_valid(&self, keys: &dyn Verifier, sizes: &Sizes, first: &Checkpoint) -> bool {
         let base = self.checkpoint.state.sequence;
         let window = base + 1..=base + BFT_WINDOW as u64;
         let is_proved = |it: &Prepared| {
@@ -111,7 +105,7 @@ impl ViewChange {
         };
         keys.is_valid(self.signer, &self.statement(), &self.signature)
             && self.prepared.is_sorted_by(|a, b| a.sequence < b.sequence)
-            && self.checkpoint.is_valid(keys, sizes)
+            && (*self.checkpoint == *first || self.checkpoint.is_valid(keys, sizes))
             && self.prepared.iter().all(is_proved)
     }
 
@@ -187,7 +181,7 @@ impl NewView {
         }
     }
 
-    pub fn is_valid(&self, keys: &dyn Signatures, sizes: &Sizes) -> bool {
+    pub fn is_valid(&self, keys: &dyn Verifier, sizes: &Sizes) -> bool {
         self.signer == sizes.leader(self.view)
             && self.changes.len() == sizes.quorum
             && self.changes.is_sorted_by(|(a, _), (b, _)| a < b)

@@ -46,6 +46,11 @@ impl Outbox {
         self.queued += 1;
     }
 
+    /// Is everything written and said?
+    pub fn is_empty(&self) -> bool {
+        self.durable == self.queued && self.waiting.is_empty() && self.ready.is_empty()
+    }
+
     /// Says something once all records so far are durable.
     pub fn say(&mut self, to: To, message: Message) {
         let behind = self.queued;

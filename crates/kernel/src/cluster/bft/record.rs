@@ -5,6 +5,7 @@ use super::batch::{Batch, Numbered, Request};
 use super::ledger::Decided;
 use super::opening::{Opening, Prepared};
 use super::state::{Checkpoint, State};
+use super::statement::{Proof, Signer};
 use crate::cluster::raft::{Reader, Unreadable, Writer};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -24,6 +25,10 @@ pub enum Record {
     Decided(Arc<Decided>),
     /// It was away too long, and goes on from there.
     Checkpoint(Arc<Checkpoint>),
+    /// The last state of an era; it is written again before the log gives it up.
+    Handover(Arc<Checkpoint>),
+    /// The first state of the next one, and this node's place in it.
+    Era(Arc<Checkpoint>, Signer),
 }
 
 impl Record {
@@ -43,11 +48,16 @@ impl Record {
             }
             Self::Prepared(prepared) => prepared.emit(out.u8(4)),
             Self::Decided(decided) => {
-                decided.before.emit(out.u8(5));
+                decided.before.emit(out.u8(7));
                 decided.batch.emit(&mut out);
-                decided.checkpoint.emit(&mut out);
+                decided.checkpoint.proof.emit(&mut out);
             }
             Self::Checkpoint(checkpoint) => checkpoint.emit(out.u8(6)),
+            Self::Handover(last) => last.emit(out.u8(8)),
+            Self::Era(first, me) => {
+                first.emit(out.u8(9));
+                out.u8(me.0);
+            }
         }
     }
 
@@ -66,12 +76,28 @@ impl Record {
                 Self::Accepted(view, Numbered { sequence, batch })
             }
             4 => Self::Prepared(Prepared::parse(&mut reader)?),
-            5 => Self::Decided(Arc::new(Decided {
-                before: State::parse(&mut reader)?,
-                batch: Batch::parse(&mut reader)?,
-                checkpoint: Arc::new(Checkpoint::parse(&mut reader)?),
-            })),
+            kind @ (5 | 7) => {
+                let (before, batch) = (State::parse(&mut reader)?, Batch::parse(&mut reader)?);
+                let mut state = before.clone();
+                match kind {
+                    // Earlier kernels wrote both states.
+                    5 => state = State::parse(&mut reader)?,
+                    _ => state.apply(&batch),
+                }
+                let proof = Proof::parse(&mut reader)?;
+                let checkpoint = Arc::new(Checkpoint { state, proof });
+                Self::Decided(Arc::new(Decided {
+                    before,
+                    batch,
+                    checkpoint,
+                }))
+            }
             6 => Self::Checkpoint(Arc::new(Checkpoint::parse(&mut reader)?)),
+            8 => Self::Handover(Arc::new(Checkpoint::parse(&mut reader)?)),
+            9 => Self::Era(
+                Arc::new(Checkpoint::parse(&mut reader)?),
+                Signer(reader.u8()?),
+            ),
             _ => return Err(Unreadable::Malformed),
         };
         reader.end()?;

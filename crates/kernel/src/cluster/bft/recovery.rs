@@ -2,14 +2,18 @@
 
 use super::batch::{Numbered, Request};
 use super::ledger::Ledger;
+use super::lineage::Lineage;
+use super::machine::Start;
 use super::opening::{Opening, Prepared};
+use super::outbox::Outbox;
 use super::record::Record;
 use super::slot::Slot;
 use super::state::Checkpoint;
-use super::{BFT_WINDOW, Settings, View};
+use super::statement::Signer;
+use super::{BFT_WINDOW, EraNumber, Settings, View};
 use crate::cluster::raft::Unreadable;
 use crate::storage::log::Lsn;
-use alloc::collections::VecDeque;
+use alloc::collections::{BTreeMap, VecDeque};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
@@ -21,6 +25,7 @@ pub struct Recovery {
     accepted: Vec<(View, Numbered)>,
     prepared: Vec<Prepared>,
     requests: Vec<Request>,
+    handovers: BTreeMap<EraNumber, (Lsn, Arc<Checkpoint>)>,
 }
 
 pub struct Recovered {
@@ -30,6 +35,27 @@ pub struct Recovered {
     pub ledger: Ledger,
     pub slots: VecDeque<Slot>,
     pub requests: Vec<Request>,
+    pub lineage: Lineage,
+    pub handover_records: BTreeMap<EraNumber, Lsn>,
+    pub outbox: Outbox,
+}
+
+impl Recovered {
+    /// A member that has said nothing in its era.
+    pub fn new(lineage: Lineage, ledger: Ledger) -> Self {
+        let members = lineage.present().members.list().len();
+        Self {
+            view: 0,
+            is_entered: true,
+            opening: Opening::default(),
+            ledger,
+            slots: (0..BFT_WINDOW).map(|_| Slot::new(members)).collect(),
+            requests: Vec::new(),
+            lineage,
+            handover_records: BTreeMap::new(),
+            outbox: Outbox::default(),
+        }
+    }
 }
 
 impl Default for Recovery {
@@ -43,6 +69,7 @@ impl Default for Recovery {
             ledger: Ledger::new(first, settings.ledger_bytes_max),
             accepted: Vec::new(),
             prepared: Vec::new(),
+            handovers: BTreeMap::new(),
             requests: Vec::new(),
         }
     }
@@ -59,26 +86,44 @@ impl Recovery {
             Record::Accepted(view, numbered) => self.accepted.push((view, numbered)),
             Record::Prepared(prepared) => self.prepared.push(prepared),
             Record::Decided(decided) => self.ledger.add(decided, Some(lsn)),
-            Record::Checkpoint(checkpoint) => self.ledger.jump(checkpoint, Some(lsn)),
+            Record::Checkpoint(checkpoint) => self.ledger.jump(checkpoint),
+            Record::Handover(last) => {
+                self.handovers.insert(last.state.era, (lsn, last));
+            }
+            Record::Era(first, me) => self.begin_era(first, me),
         }
         let newest = &self.ledger.newest().state;
         (self.accepted).retain(|(_, it)| it.sequence > newest.sequence);
         self.prepared.retain(|it| it.sequence > newest.sequence);
-        self.requests.retain(|it| {
-            let last = newest.numbers.get(it.author.index());
-            last.is_none_or(|last| it.number > *last)
-        });
+        self.requests
+            .retain(|it| it.number > newest.number(it.author));
         Ok(())
     }
 
-    pub(super) fn finish(mut self, members: usize, ledger_bytes_max: usize) -> Recovered {
-        if self.ledger.sequence() == 0 {
-            let first = Arc::new(Checkpoint::first(members));
-            self.ledger = Ledger::new(first, ledger_bytes_max);
+    fn begin_era(&mut self, first: Arc<Checkpoint>, me: Signer) {
+        self.ledger.jump(first);
+        (self.view, self.opening) = (0, Some(Opening::default()));
+        self.accepted.clear();
+        self.prepared.clear();
+        self.requests.retain(|_| me != Signer::OUTSIDER);
+        self.requests.iter_mut().for_each(|it| it.author = me);
+    }
+
+    pub(super) fn finish(mut self, start: &Start) -> Result<Recovered, Unreadable> {
+        let mut lineage = Lineage::new(start.founders.clone());
+        let mut handover_records = BTreeMap::new();
+        for era in 0..self.ledger.newest().state.era {
+            let (record, last) = self.handovers.remove(&era).ok_or(Unreadable::OutOfOrder)?;
+            lineage.push(last);
+            handover_records.insert(era, record);
         }
-        self.ledger.bytes_max = ledger_bytes_max;
+        if self.ledger.sequence() == 0 {
+            self.ledger.jump(lineage.present().first.clone());
+        }
+        self.ledger.bytes_max = start.settings.ledger_bytes_max;
         let base = self.ledger.sequence() + 1;
-        let mut slots: VecDeque<_> = (0..BFT_WINDOW).map(|_| Slot::new(members)).collect();
+        let mut recovered = Recovered::new(lineage, self.ledger);
+        let slots = &mut recovered.slots;
         let index = |sequence: u64| (sequence - base) as usize;
         for (view, numbered) in self.accepted {
             if let Some(slot) = slots.get_mut(index(numbered.sequence)) {
@@ -101,13 +146,13 @@ impl Recovery {
                 slot.chosen = Some(*digest);
             }
         }
-        Recovered {
+        Ok(Recovered {
             view: self.view,
             is_entered: self.opening.is_some(),
             opening: self.opening.unwrap_or_default(),
-            ledger: self.ledger,
-            slots,
             requests: self.requests,
-        }
+            handover_records,
+            ..recovered
+        })
     }
 }

@@ -63,6 +63,11 @@ impl Requests {
         own.last_key_value().map(|(number, _)| *number)
     }
 
+    pub fn of(&self, author: Signer) -> impl Iterator<Item = &Request> {
+        let own = self.waiting.get(author.index()).into_iter().flatten();
+        own.map(|(_, waiting)| &waiting.request)
+    }
+
     pub fn count(&self) -> usize {
         self.waiting.iter().map(BTreeMap::len).sum()
     }

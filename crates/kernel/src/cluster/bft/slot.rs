@@ -44,19 +44,23 @@ impl Votes {
     /// What as many as a quorum have said.
     pub fn agreed(&self, quorum: usize) -> Option<Digest> {
         let votes = self.0.iter().flatten();
-        let mut digests = votes.map(|(digest, _)| *digest);
+        // One of that quorum is among these.
+        let candidates = (votes.clone().count() + 1).saturating_sub(quorum);
+        let mut digests = votes.take(candidates).map(|(digest, _)| *digest);
         digests.find(|digest| self.count(digest) >= quorum)
     }
 
     /// The signatures of a quorum, once there are enough.
     pub fn proof(&self, digest: &Digest, quorum: usize) -> Option<Proof> {
+        if self.count(digest) < quorum {
+            return None;
+        }
         let votes = (0..).map(Signer).zip(&self.0);
         let signed = votes.filter_map(|(signer, vote)| {
             let (it, signature) = vote.as_ref()?;
             (it == digest).then_some((signer, *signature))
         });
-        let proof = Proof(signed.take(quorum).collect());
-        (proof.0.len() == quorum).then_some(proof)
+        Some(Proof(signed.take(quorum).collect()))
     }
 
     fn clear(&mut self) {

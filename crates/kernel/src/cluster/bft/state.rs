@@ -1,12 +1,16 @@
 //! What the ledger comes to after each batch, and a quorum's word for it.
 
 use super::batch::{Batch, Request};
-use super::statement::{Kind, Proof, Signatures, Statement};
-use super::{BFT_MEMBERS_MAX, Sequence, Sizes};
+use super::change::{Change, Consent};
+use super::statement::{Kind, Proof, Signer, Statement, Verifier};
+use super::{BFT_MEMBERS_MAX, EraNumber, Sequence, Sizes};
 use crate::base::digest::{Digest, sha256};
 use crate::cluster::raft::{Reader, Unreadable, Writer};
 use alloc::vec;
 use alloc::vec::Vec;
+
+/// In the count of the members. Without it a state is written as before there were eras, so its signatures stay valid.
+const HAS_ERA: u8 = 0x80;
 
 /// It says all that a member needs to go on; the texts themselves are history.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -19,6 +23,11 @@ pub struct State {
     pub head: Digest,
     /// The number of each member's last entry.
     pub numbers: Vec<u64>,
+    pub era: EraNumber,
+    /// Members that agree to a change, each once.
+    pub consents: Vec<(Signer, Change)>,
+    /// A quorum has agreed to it, and so this state is the last one of its era.
+    pub agreed: Option<Change>,
 }
 
 impl State {
@@ -28,7 +37,15 @@ impl State {
             entries: 0,
             head: Digest::default(),
             numbers: vec![0; members],
+            era: 0,
+            consents: Vec::new(),
+            agreed: None,
         }
+    }
+
+    /// The number of that member's last entry.
+    pub fn number(&self, author: Signer) -> u64 {
+        self.numbers.get(author.index()).copied().unwrap_or(0)
     }
 
     /// Executes the next batch. A request that is not its author's next one is left out, as everybody does.
@@ -41,14 +58,25 @@ impl State {
 
     /// Says whether it became an entry.
     pub fn apply_request(&mut self, request: &Request) -> bool {
-        let number = self.numbers.get_mut(request.author.index());
-        let Some(number) = number.filter(|number| **number + 1 == request.number) else {
+        if self.agreed.is_some() || !request.count(&mut self.numbers) {
             return false;
-        };
-        *number = request.number;
+        }
         self.entries += 1;
         self.head = chain(&self.head, &request.digest());
+        if let Some(consent) = Consent::parse(&request.text).filter(|it| it.era == self.era) {
+            self.count_consent(request.author, consent.change);
+        }
         true
+    }
+
+    fn count_consent(&mut self, author: Signer, change: Option<Change>) {
+        self.consents.retain(|(signer, _)| *signer != author);
+        self.consents.extend(change.map(|change| (author, change)));
+        let same = self.consents.iter().filter(|(_, it)| Some(*it) == change);
+        if same.count() >= Sizes::of(self.numbers.len()).quorum {
+            self.agreed = change;
+            self.consents.clear();
+        }
     }
 
     pub fn statement(&self) -> Statement {
@@ -64,24 +92,46 @@ impl State {
 
     pub fn emit(&self, out: &mut Writer<'_>) {
         out.u64(self.sequence).u64(self.entries).bytes(&self.head);
-        out.u8(self.numbers.len() as u8);
-        self.numbers.iter().for_each(|number| {
+        let has_era = self.era > 0 || !self.consents.is_empty() || self.agreed.is_some();
+        out.u8(self.numbers.len() as u8 | if has_era { HAS_ERA } else { 0 });
+        for number in &self.numbers {
             out.u64(*number);
-        });
+        }
+        if !has_era {
+            return;
+        }
+        out.u8(self.era).u8(self.consents.len() as u8);
+        for (signer, change) in &self.consents {
+            change.emit(out.u8(signer.0));
+        }
+        out.u8(self.agreed.is_some().into());
+        self.agreed.iter().for_each(|change| change.emit(out));
     }
 
     pub fn parse(reader: &mut Reader<'_>) -> Result<Self, Unreadable> {
-        Ok(Self {
+        let bounded = |count: u8| match usize::from(count) <= BFT_MEMBERS_MAX {
+            true => Ok(count),
+            false => Err(Unreadable::Malformed),
+        };
+        let mut state = Self {
             sequence: reader.number()?,
             entries: reader.number()?,
             head: reader.array()?,
-            numbers: match usize::from(reader.u8()?) {
-                count if count <= BFT_MEMBERS_MAX => (0..count)
-                    .map(|_| reader.number())
-                    .collect::<Result<_, _>>()?,
-                _ => return Err(Unreadable::Malformed),
-            },
-        })
+            ..Self::new(0)
+        };
+        let count = reader.u8()?;
+        for _ in 0..bounded(count & !HAS_ERA)? {
+            state.numbers.push(reader.number()?);
+        }
+        if count & HAS_ERA != 0 {
+            state.era = reader.u8()?;
+            for _ in 0..bounded(reader.u8()?)? {
+                let signer = Signer(reader.u8()?);
+                state.consents.push((signer, Change::parse(reader)?));
+            }
+            state.agreed = reader.flag()?.then(|| Change::parse(reader)).transpose()?;
+        }
+        Ok(state)
     }
 }
 
@@ -90,7 +140,7 @@ pub fn chain(head: &Digest, entry: &Digest) -> Digest {
     sha256(&[head, entry])
 }
 
-/// A state that a quorum has signed. The first one needs no signatures.
+/// A state that a quorum has signed. The first one of an era has no signatures.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Checkpoint {
     pub state: State,
@@ -105,14 +155,9 @@ impl Checkpoint {
         }
     }
 
-    pub fn is_valid(&self, keys: &dyn Signatures, sizes: &Sizes) -> bool {
-        match self.state.sequence {
-            0 => *self == Self::first(sizes.members),
-            _ => {
-                self.state.numbers.len() == sizes.members
-                    && (self.proof).is_valid(&self.state.statement(), keys, sizes.quorum)
-            }
-        }
+    pub fn is_valid(&self, keys: &dyn Verifier, sizes: &Sizes) -> bool {
+        self.state.numbers.len() == sizes.members
+            && (self.proof).is_valid(&self.state.statement(), keys, sizes.quorum)
     }
 
     pub fn emit(&self, out: &mut Writer<'_>) {

@@ -1,15 +1,19 @@
 //! What members sign, and signatures of a whole quorum.
 
-use super::{BFT_MEMBERS_MAX, Sequence, View};
+use super::{BFT_MEMBERS_MAX, Era, Sequence, View};
 use crate::base::digest::Digest;
 use crate::cluster::raft::{Reader, Unreadable, Writer};
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-/// A member by its place in the list of keys that the ledger was founded with.
+/// A member by its place in the list of an era's members.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Hash)]
 pub struct Signer(pub u8);
 
 impl Signer {
+    /// A node that is not in the list.
+    pub const OUTSIDER: Self = Self(u8::MAX);
+
     pub const fn index(self) -> usize {
         self.0 as usize
     }
@@ -17,6 +21,8 @@ impl Signer {
 
 /// An Ed25519 signature.
 pub type Signature = [u8; 64];
+/// A MAC: it convinces the receiver, and nobody else.
+pub type Tag = [u8; 16];
 
 const DOMAIN: &[u8; 12] = b"rayos ledger";
 const STATEMENT_BYTES: usize = DOMAIN.len() + 32 + 1 + 8 + 8 + 32;
@@ -27,7 +33,7 @@ pub enum Kind {
     Request = 1,
     /// The batch may get that number in this view.
     Prepare,
-    /// A quorum has said so.
+    /// A quorum has said so. This is never shown to a third member, so the MAC of its message is enough.
     Commit,
     /// With that batch, the ledger is in this state.
     Executed,
@@ -59,11 +65,22 @@ impl Statement {
     }
 }
 
-/// The keys: the own one, and those of all members.
-pub trait Signatures {
-    fn sign(&self, statement: &Statement) -> Signature;
+/// The public keys of an era's members.
+pub trait Verifier {
     /// `false` for who is no member, too.
     fn is_valid(&self, signer: Signer, statement: &Statement, signature: &Signature) -> bool;
+}
+
+/// The same with a member's secrets.
+pub trait Signatures: Verifier + Send + Sync {
+    fn sign(&self, statement: &Statement) -> Signature;
+    /// Of a message between two members, of which this is one.
+    fn tag(&self, from: Signer, to: Signer, message: &[u8]) -> Tag;
+}
+
+/// A node's keys in any era.
+pub trait Keyring {
+    fn keys(&self, era: &Era) -> Arc<dyn Signatures>;
 }
 
 /// A statement of one member.
@@ -76,7 +93,10 @@ pub struct Signed {
 
 impl Signed {
     pub fn new(signer: Signer, statement: Statement, signatures: &dyn Signatures) -> Self {
-        let signature = signatures.sign(&statement);
+        let signature = match statement.kind {
+            Kind::Commit => [0; 64],
+            _ => signatures.sign(&statement),
+        };
         Self {
             signer,
             statement,
@@ -120,7 +140,7 @@ impl Signed {
 pub struct Proof(pub Vec<(Signer, Signature)>);
 
 impl Proof {
-    pub fn is_valid(&self, statement: &Statement, keys: &dyn Signatures, quorum: usize) -> bool {
+    pub fn is_valid(&self, statement: &Statement, keys: &dyn Verifier, quorum: usize) -> bool {
         self.0.len() >= quorum
             && self.0.is_sorted_by(|(a, _), (b, _)| a < b)
             && (self.0.iter()).all(|(signer, it)| keys.is_valid(*signer, statement, it))

@@ -6,7 +6,7 @@ use super::ledger::Decided;
 use super::machine::Bft;
 use super::slot::Votes;
 use super::statement::Signer;
-use super::{Certificate, Sequence, Sizes, View};
+use super::{Certificate, Change, Member, Sequence, Sizes, View};
 use crate::base::digest::Digest;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -18,7 +18,7 @@ counters! {
     pub struct Counters: "bft" {
         /// Messages of other members that are not understood.
         unreadable,
-        /// Signatures that are wrong.
+        /// Messages with a wrong signature or MAC.
         forged,
         /// Messages of members that had sent too much of that.
         ignored,
@@ -67,6 +67,8 @@ pub struct SlotView {
 #[derive(Clone, Copy, Debug)]
 pub struct MemberView {
     pub signer: Signer,
+    pub member: Member,
+    pub agrees_to: Option<Change>,
     pub entries: u64,
     /// The last view that it has asked for.
     pub wants: Option<View>,
@@ -78,7 +80,15 @@ pub struct MemberView {
 pub struct EntryView {
     /// Its place in the ledger, from 1 on.
     pub entry: u64,
+    pub node: u8,
     pub request: Request,
+    decided: Arc<Decided>,
+}
+
+impl EntryView {
+    pub fn certificate(&self) -> Option<Certificate> {
+        Certificate::of(&self.decided, self.request.author, self.request.number)
+    }
 }
 
 impl Bft {
@@ -130,11 +140,14 @@ impl Bft {
                 continue;
             }
             let mut state = decided.before.clone();
+            let members = &self.lineage.era(state.era).members;
             for request in decided.batch.requests() {
                 if state.apply_request(request) && state.entries >= first {
                     entries.push(EntryView {
                         entry: state.entries,
+                        node: members.node(request.author).unwrap_or_default(),
                         request: request.clone(),
+                        decided: decided.clone(),
                     });
                 }
             }
@@ -143,24 +156,21 @@ impl Bft {
     }
 
     pub fn members(&self) -> impl Iterator<Item = MemberView> {
-        let signers = (0..self.sizes.members as u8).map(Signer);
-        signers.map(|signer| MemberView {
+        let consents = &self.ledger.newest().state.consents;
+        let members = (0..).map(Signer).zip(self.lineage.present().members.list());
+        members.map(|(signer, member)| MemberView {
             signer,
+            member: *member,
+            agrees_to: consents.iter().find(|it| it.0 == signer).map(|it| it.1),
             entries: self.entries_of(signer),
             wants: self.changes[signer.index()].as_ref().map(|it| it.view),
             is_liar: self.liars >> signer.0 & 1 == 1,
         })
     }
 
-    /// Proof of an entry, as long as its batch is here.
-    pub fn certificate(&self, author: Signer, number: u64) -> Option<Certificate> {
-        Certificate::of(self.ledger.find(author, number)?, author, number)
-    }
-
     /// How many entries of a member are in the ledger.
     pub fn entries_of(&self, author: Signer) -> u64 {
-        let numbers = &self.ledger.newest().state.numbers;
-        numbers.get(author.index()).copied().unwrap_or_default()
+        self.ledger.newest().state.number(author)
     }
 }
 

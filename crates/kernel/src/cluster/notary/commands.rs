@@ -1,12 +1,12 @@
 //! `bft`: the ledger, and what its members agree on; `audit notary`.
 
 use super::Notary;
-use super::running::Running;
+use super::document::Document;
 use crate::base::digest::{Hex, sha256};
 use crate::base::fixed::Text;
 use crate::base::report::{Report, Value};
-use crate::base::time::Duration;
-use crate::cluster::bft::{Lie, Signer};
+use crate::base::time::{Duration, Instant};
+use crate::cluster::bft::{Bft, Lie, Lies, Refusal};
 use crate::security::Security;
 use crate::security::measured::boot::Root;
 use crate::storage::Storage;
@@ -15,7 +15,7 @@ use crate::subsystem::*;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-const NODE: Word = Word::Number {
+pub const NODE: Word = Word::Number {
     least: 1,
     most: 254,
 };
@@ -54,7 +54,9 @@ pub const ROWS: Rows = &[command(
             "add an entry, and show a certificate that proves it", ADMINISTER, change(append);
         "file" [required("FILE", Word::File)]
             "add the name and the SHA-256 of a file", ADMINISTER_TO_FILE, change(file);
-        "entries" [optional("COUNT", COUNT)] "show the newest entries", LOOK, shown!(entries);
+        "entries" [optional("COUNT", COUNT)] "show the newest entries that this node has", LOOK, shown!(entries);
+        "read" [optional("COUNT", COUNT)]
+            "show the newest entries, once a quorum confirms that none is missing", LOOK, ask(read);
         "certificate" [required("ENTRY", ENTRY)]
             "show the certificate of an entry again", LOOK, shown!(certificate);
         "views" [] "show the members, and who should lead in their opinion", LOOK, shown!(views);
@@ -74,7 +76,7 @@ pub const AUDIT_ROWS: Rows = &[more(
 )];
 
 /// Several leaders may have to fail first.
-const PATIENCE: Duration = Duration::from_secs(30);
+pub const PATIENCE: Duration = Duration::from_secs(30);
 const FILE_BYTES_MAX: usize = 1 << 20;
 const SHOWN: u64 = 16;
 /// A longer one is in its certificate.
@@ -83,7 +85,7 @@ const TEXT_BYTES_SHOWN: usize = 128;
 type Shown = fn(Option<u64>, &Around, &mut Report) -> Result<(), Failure>;
 
 /// Right after the boot, the disk is still being read, or the TPM is asked for the key.
-fn show(call: &Call<'_>, shown: Shown) -> Result<Then, Failure> {
+pub fn show(call: &Call<'_>, shown: Shown) -> Result<Then, Failure> {
     let number = call.number(0);
     Ok(Then::wait(PATIENCE, async move |mut cx| {
         cx.until(is_read).await;
@@ -91,7 +93,7 @@ fn show(call: &Call<'_>, shown: Shown) -> Result<Then, Failure> {
     }))
 }
 
-fn is_read(around: &Around) -> bool {
+pub fn is_read(around: &Around) -> bool {
     let is_tpm_known = *around.get::<Security>().measured.root() != Root::Sought;
     is_tpm_known && !around.get::<Storage>().is_preparing() && !around.get::<Notary>().is_starting()
 }
@@ -104,10 +106,15 @@ fn status(_: Option<u64>, around: &Around, report: &mut Report) -> Result<(), Fa
             return Ok(());
         }
     };
-    let view = running.bft.view();
+    if !running.is_member() {
+        super::membership::show_outsider(running, report);
+        return Ok(());
+    }
+    let view = running.party.bft.view();
     let mut fields = report.fields("ledger");
     fields
-        .value("name", format_args!("{}", running.members.name()))
+        .value("name", format_args!("{}", running.founders().name()))
+        .value("era", running.party.bft.state().era)
         .value("members", view.sizes.members)
         .value("may_lie", view.sizes.faulty)
         .value("must_sign", view.sizes.quorum)
@@ -125,7 +132,7 @@ fn status(_: Option<u64>, around: &Around, report: &mut Report) -> Result<(), Fa
         true => fields.text("leader", "is being replaced"),
         false => fields.value(
             "leader",
-            running.members.node(view.leader).unwrap_or_default(),
+            running.members().node(view.leader).unwrap_or_default(),
         ),
     };
     fields
@@ -134,7 +141,7 @@ fn status(_: Option<u64>, around: &Around, report: &mut Report) -> Result<(), Fa
     if let Some(trouble) = view.trouble {
         fields.value("problem", format_args!("{trouble}"));
     }
-    if running.is_lying() {
+    if running.party.is_lying() {
         fields.text("lies", "yes; see bft inject");
     }
     report.fields("messages").counters(&view.counters);
@@ -159,28 +166,53 @@ fn file(call: &Call<'_>, _: &mut Around, _: &mut Report) -> Result<Then, Failure
 }
 
 async fn certify(cx: &mut Cx, text: &[u8]) -> Result<(), Failure> {
+    let document = enter(cx, |bft, now| bft.append(now, text)).await?;
+    cx.show(|report| document.report(report));
+    Ok(())
+}
+
+/// Waits until the entry that `write` makes is in the ledger.
+pub async fn enter(
+    cx: &mut Cx,
+    write: impl FnOnce(&mut Bft, Instant) -> Result<u64, Refusal>,
+) -> Result<Document, Failure> {
     cx.until(|around| is_read(around) && !around.get::<Notary>().is_founding())
         .await;
     let answer = cx.ask(|around, reply| {
         let now = around.now();
-        let notary = around.get_mut::<Notary>();
-        notary.is_woken = true;
-        Ok::<_, Failure>(notary.running_mut()?.append(now, text, reply)?)
+        let running = around.get_mut::<Notary>().running_mut()?;
+        let number = write(&mut running.party.bft, now)?;
+        running.writers.push((number, reply));
+        Ok::<_, Failure>(())
     });
-    let document = answer.await??;
-    cx.show(|report| document.report(report));
-    Ok(())
+    Ok(answer.await??)
+}
+
+fn read(call: &Call<'_>, _: &mut Around, _: &mut Report) -> Result<Then, Failure> {
+    let count = call.number(0);
+    Ok(Then::wait(PATIENCE, async move |mut cx| {
+        cx.until(is_read).await;
+        let confirmed = cx.ask(|around, reply| {
+            let (now, number) = (around.now(), u64::from_le_bytes(around.seed()));
+            let running = around.get_mut::<Notary>().running_mut()?;
+            running.party.bft.read(now, number)?;
+            running.readers.push((number, reply));
+            Ok::<_, Failure>(())
+        });
+        confirmed.await?;
+        cx.with(|around, report| entries(count, around, report))
+    }))
 }
 
 fn entries(number: Option<u64>, around: &Around, report: &mut Report) -> Result<(), Failure> {
     let running = around.get::<Notary>().running()?;
     let count = number.unwrap_or(SHOWN);
-    let first = (running.bft.view().entries + 1).saturating_sub(count);
+    let first = (running.party.bft.view().entries + 1).saturating_sub(count);
     let mut table = report.table("entries", columns![entry node text]);
-    for entry in running.bft.entries(first.max(1)) {
+    for entry in running.party.bft.entries(first.max(1)) {
         let text = String::from_utf8_lossy(&entry.request.text);
         let text = Text::<TEXT_BYTES_SHOWN>::cut_from(&text);
-        table.row(cells! { entry.entry, node(running, entry.request.author), text.as_str() });
+        table.row(cells! { entry.entry, entry.node, text.as_str() });
     }
     Ok(())
 }
@@ -194,25 +226,19 @@ fn certificate(number: Option<u64>, around: &Around, report: &mut Report) -> Res
     Ok(())
 }
 
-fn node(running: &Running, signer: Signer) -> u8 {
-    running.members.node(signer).unwrap_or_default()
-}
-
 fn views(_: Option<u64>, around: &Around, report: &mut Report) -> Result<(), Failure> {
     let running = around.get::<Notary>().running()?;
-    let view = running.bft.view();
+    let view = running.party.bft.view();
     let mut table = report.table(
         "members",
-        columns![node key entries leads wants_view was_caught_lying],
+        columns![node entries leads wants_view was_caught_lying],
     );
-    for member in running.bft.members() {
-        let key = running.members.list().get(member.signer.index());
-        let key = key.map(|it| it.key).unwrap_or_default();
+    for member in running.party.bft.members() {
         let wants = member
             .wants
             .filter(|wants| *wants >= view.view && view.is_changing);
         table.row(cells! {
-            node(running, member.signer), format_args!("{}", Hex(&key[..8])), member.entries,
+            member.member.node, member.entries,
             Value::Bool(member.signer == view.leader && !view.is_changing),
             wants.map_or(Value::Unknown, Value::from), Value::Bool(member.is_liar)
         });
@@ -224,11 +250,11 @@ fn consensus(_: Option<u64>, around: &Around, report: &mut Report) -> Result<(),
     let running = around.get::<Notary>().running()?;
     let columns = columns![batch entries prepared committed executed of];
     let mut table = report.table("batches", columns);
-    for slot in running.bft.open_slots() {
+    for slot in running.party.bft.open_slots() {
         let entries = slot.entries.map_or(Value::Unknown, Value::from);
         table.row(cells! {
             slot.sequence, entries, slot.prepares, slot.commits, slot.executions,
-            running.bft.view().sizes.quorum
+            running.party.bft.view().sizes.quorum
         });
     }
     Ok(())
@@ -237,13 +263,25 @@ fn consensus(_: Option<u64>, around: &Around, report: &mut Report) -> Result<(),
 fn checkpoints(_: Option<u64>, around: &Around, report: &mut Report) -> Result<(), Failure> {
     let running = around.get::<Notary>().running()?;
     let mut table = report.table("checkpoints", columns![batch entries signed_by head]);
-    let newest: Vec<_> = running.bft.decided().rev().take(SHOWN as usize).collect();
+    let newest: Vec<_> = running
+        .party
+        .bft
+        .decided()
+        .rev()
+        .take(SHOWN as usize)
+        .collect();
     for decided in newest.into_iter().rev() {
         let checkpoint = &decided.checkpoint;
+        let members = &running
+            .party
+            .bft
+            .lineage()
+            .era(checkpoint.state.era)
+            .members;
         let mut signers = String::new();
         for (signer, _) in &checkpoint.proof.0 {
             let comma = if signers.is_empty() { "" } else { "," };
-            signers += &alloc::format!("{comma}{}", node(running, *signer));
+            signers += &alloc::format!("{comma}{}", members.node(*signer).unwrap_or_default());
         }
         table.row(cells! {
             checkpoint.state.sequence, checkpoint.state.entries, signers.as_str(),
@@ -278,7 +316,11 @@ fn inject(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<T
     let others = call.arguments.iter().skip(1);
     let others: Vec<u8> = others.filter_map(|node| node.parse().ok()).collect();
     let running = around.get_mut::<Notary>().running_mut()?;
-    running.lie(lie.map(|(lie, _)| *lie), &others, seed);
+    running.party.lie(lie.map(|(lie, _)| Lies {
+        ways: alloc::vec![*lie],
+        accomplices: others,
+        seed,
+    }));
     report.text("").line(match lie {
         Some(_) => "this node lies from now on",
         None => "this node tells the truth again",

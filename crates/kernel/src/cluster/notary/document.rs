@@ -1,11 +1,12 @@
 //! A certificate as people keep it: with the members' keys.
 
-use super::members::{Keys, Members};
+use super::keys::Ed25519;
 use crate::base::digest::{Hex, parse_hex};
 use crate::base::report::Report;
-use crate::cluster::bft::{Certificate, Forged};
+use crate::cluster::bft::{Certificate, Checkpoint, Forged, Keyring, Lineage, Members};
 use crate::cluster::raft::{Reader, Unreadable, Writer};
 use alloc::string::String;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 const VERSION: u8 = 1;
@@ -14,25 +15,51 @@ const LINE_BYTES: usize = 32;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Document {
-    pub members: Members,
+    /// Up to the era of the certificate.
+    lineage: Lineage,
     pub certificate: Certificate,
 }
 
 impl Document {
+    pub fn new(lineage: &Lineage, certificate: Certificate) -> Self {
+        Self {
+            lineage: lineage.until(certificate.checkpoint.state.era),
+            certificate,
+        }
+    }
+
+    /// The ledger's name.
+    pub fn ledger(&self) -> Hex<'_> {
+        self.lineage.founders().name()
+    }
+
+    pub fn author(&self) -> u8 {
+        let members = &self.lineage.present().members;
+        members.node(self.certificate.author).unwrap_or_default()
+    }
+
     pub fn bytes(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
         let mut out = Writer::new(&mut bytes, VERSION);
-        self.members.emit(&mut out);
+        self.lineage.founders().emit(&mut out);
         self.certificate.emit(&mut out);
+        for last in self.lineage.handovers() {
+            last.emit(&mut out);
+        }
         bytes
     }
 
     pub fn parse(bytes: &[u8]) -> Result<Self, Unreadable> {
         let mut reader = Reader::new(bytes, VERSION)?;
-        let document = Self {
-            members: Members::parse(&mut reader)?,
+        let mut document = Self {
+            lineage: Lineage::new(Members::parse(&mut reader)?),
             certificate: Certificate::parse(&mut reader)?,
         };
+        for _ in 0..document.certificate.checkpoint.state.era {
+            document
+                .lineage
+                .push(Arc::new(Checkpoint::parse(&mut reader)?));
+        }
         reader.end()?;
         Ok(document)
     }
@@ -59,22 +86,25 @@ impl Document {
     }
 
     pub fn verify(&self) -> Result<(), Forged> {
-        let keys = Keys::new(&self.members, None);
-        self.certificate.verify(&keys, &self.members.sizes())
+        if !self.lineage.is_valid(&Ed25519(None)) {
+            return Err(Forged::Members);
+        }
+        let era = self.lineage.present();
+        let keys = Ed25519(None).keys(era);
+        self.certificate.verify(&*keys, &era.members.sizes())
     }
 
     pub fn signers(&self) -> impl Iterator<Item = u8> {
         let signatures = self.certificate.checkpoint.proof.0.iter();
-        signatures.filter_map(|(signer, _)| self.members.node(*signer))
+        signatures.filter_map(|(signer, _)| self.lineage.present().members.node(*signer))
     }
 
     pub fn report(&self, report: &mut Report) {
-        let author = self.members.node(self.certificate.author);
         let mut fields = report.fields("entry");
         fields
             .value("number", self.certificate.entry())
-            .value("node", author.unwrap_or_default())
-            .value("ledger", format_args!("{}", self.members.name()));
+            .value("node", self.author())
+            .value("ledger", format_args!("{}", self.ledger()));
         let mut lines = report.text("certificate");
         for line in self.bytes().chunks(LINE_BYTES) {
             lines.line(format_args!("{}", Hex(line)));
@@ -91,39 +121,50 @@ fn read(digits: &str) -> Result<Document, Unreadable> {
 mod tests {
     use super::*;
     use crate::base::time::Instant;
-    use crate::cluster::bft::{Bft, Recovery, Settings, Signer, Start};
-    use crate::cluster::notary::Member;
+    use crate::cluster::bft::{Change, Member, Party, Recovery, Settings, Start};
     use crate::storage::log::LogModel;
-    use alloc::boxed::Box;
+    use alloc::rc::Rc;
     use ed25519_dalek::SigningKey;
 
-    /// An entry of a ledger with one member.
+    /// An entry of a ledger whose founder has admitted another node.
     fn document() -> Document {
-        let secret = SigningKey::from_bytes(&[7; 32]);
-        let key = secret.verifying_key().to_bytes();
-        let members = Members::new(alloc::vec![Member { node: 3, key }]).expect("one member");
-        let start = Start {
-            me: Signer(0),
-            sizes: members.sizes(),
-            settings: Settings::default(),
-            keys: Box::new(Keys::new(&members, Some(secret))),
+        let secret = |node| SigningKey::from_bytes(&[node; 32]);
+        let member = |node| Member {
+            node,
+            key: secret(node).verifying_key().to_bytes(),
         };
-        let mut log = LogModel::default();
-        let mut bft = Bft::new(Recovery::default(), start, Instant::ZERO);
-        for text in ["one", "two", "three"] {
-            bft.append(Instant::ZERO, text.as_bytes())
-                .expect("there is room");
+        let now = Instant::ZERO;
+        let mut nodes = [0, 1].map(|node| {
+            let start = Start {
+                own: member(node),
+                founders: Members::new(alloc::vec![member(0)]).expect("one member"),
+                settings: Settings::default(),
+                keyring: Rc::new(Ed25519(Some(secret(node)))),
+            };
+            let party = Party::new(Recovery::default(), start, now);
+            (party.expect("the log is empty"), LogModel::default())
+        });
+        let founder = &mut nodes[0].0.bft;
+        let admitted = founder.consent(now, Some(Change::Admit(member(1))));
+        admitted.expect("it is new");
+        for text in ["two", "three"] {
+            founder.append(now, text.as_bytes()).expect("there is room");
         }
-        for _ in 0..10 {
-            bft.step(Instant::ZERO, log.durable());
-            bft.persist(&mut |record| Some(log.append(record)));
+        for turn in 0..100 {
+            let (now, from) = (Instant::from_nanos(turn * 10_000_000), turn as usize % 2);
+            let (party, log) = &mut nodes[from];
+            party.bft.check_here();
+            party.step(now, log.durable());
+            party.bft.persist(&mut |record| Some(log.append(record)));
             log.flush(log.last_lsn());
+            while let Some((_, bytes)) = nodes[from].0.next_message() {
+                let heard = nodes[1 - from].0.receive(now, from as u8, &bytes);
+                heard.expect("they understand each other");
+            }
         }
-        let certificate = bft.certificate(Signer(0), 2).expect("it was agreed on");
-        Document {
-            members,
-            certificate,
-        }
+        let bft = &nodes[1].0.bft;
+        let certificate = bft.entries(2)[0].certificate();
+        Document::new(bft.lineage(), certificate.expect("it was agreed on"))
     }
 
     #[test]
@@ -137,6 +178,7 @@ mod tests {
         assert_eq!(document.verify(), Ok(()));
         assert_eq!(document.certificate.entry(), 2);
         assert_eq!(&*document.certificate.text, b"two");
+        assert!(document.signers().eq([0, 1]));
     }
 
     #[test]

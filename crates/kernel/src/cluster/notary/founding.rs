@@ -2,27 +2,31 @@
 //!
 //! As soon as so many nodes as `founders=` says have met, each works out the list of members. When all of them name the
 //! same list, the ledger begins. At that moment they have to trust each other; the ledger's name, which follows from
-//! the keys, shows later whether somebody was in between.
+//! the keys, shows later whether somebody was in between. A node that comes later is told the name, and finds the
+//! founders by it.
 
-use super::members::{Member, Members, PublicKey};
 use crate::base::digest::Digest;
 use crate::base::time::{Duration, Instant};
-use crate::cluster::bft::BFT_MEMBERS_MAX;
+use crate::cluster::bft::{BFT_MEMBERS_MAX, Member, Members, NAME_BYTES, PublicKey};
 use crate::cluster::raft::{Reader, Unreadable, Writer};
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
-/// Founding messages; those of the members among themselves have version 1.
+/// Founding messages; those of the members among themselves have another one.
 const VERSION: u8 = 2;
 const ASKING: Duration = Duration::from_millis(250);
+/// The others have a ledger without this node.
+const ASKING_SELDOM: Duration = Duration::from_secs(2);
 /// Whoever has not been heard for so long is not there.
 const FRESH: Duration = Duration::from_secs(3);
 
 /// A node's key, and the ledger that it would begin or belongs to.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Introduction {
     pub key: PublicKey,
     pub ledger: Option<Digest>,
+    /// If that ledger has begun. This is an answer, and is not answered.
+    pub founders: Option<Members>,
 }
 
 impl Introduction {
@@ -37,6 +41,7 @@ impl Introduction {
         if let Some(ledger) = &self.ledger {
             out.bytes(ledger);
         }
+        self.founders.iter().for_each(|it| it.emit(&mut out));
         bytes
     }
 
@@ -44,10 +49,12 @@ impl Introduction {
         let mut reader = Reader::new(bytes, VERSION)?;
         let (key, has_ledger) = (reader.array()?, reader.flag()?);
         let ledger = has_ledger.then(|| reader.array());
+        let founders = (!reader.is_empty()).then(|| Members::parse(&mut reader));
         reader.end()?;
         Ok(Self {
             key,
             ledger: ledger.transpose()?,
+            founders: founders.transpose()?,
         })
     }
 }
@@ -56,6 +63,8 @@ pub struct Founding {
     own: Member,
     founders: Option<u8>,
     known: BTreeMap<u8, (Introduction, Instant)>,
+    /// The name of a ledger that has begun.
+    wanted: Option<[u8; NAME_BYTES]>,
     due: Instant,
 }
 
@@ -65,6 +74,7 @@ impl Founding {
             own,
             founders,
             known: BTreeMap::new(),
+            wanted: None,
             due: Instant::ZERO,
         }
     }
@@ -73,6 +83,20 @@ impl Founding {
         if self.known.len() < BFT_MEMBERS_MAX || self.known.contains_key(&node) {
             self.known.insert(node, (introduction, now));
         }
+    }
+
+    /// Looks for the ledger with that name instead of founding one.
+    pub const fn join(&mut self, name: Option<[u8; NAME_BYTES]>) {
+        (self.wanted, self.due) = (name, Instant::ZERO);
+    }
+
+    fn begun(&self) -> impl Iterator<Item = &Members> {
+        self.known.values().filter_map(|it| it.0.founders.as_ref())
+    }
+
+    /// The founders of a ledger that has begun without this node.
+    pub fn foreign(&self) -> Option<&Members> {
+        self.begun().find(|it| !it.list().contains(&self.own))
     }
 
     pub fn known(&self) -> usize {
@@ -92,30 +116,36 @@ impl Founding {
 
     /// The members, once all of them name the same ones.
     pub fn agreed(&self) -> Option<Members> {
+        if let Some(name) = &self.wanted {
+            return self
+                .begun()
+                .find(|it| it.digest().starts_with(name))
+                .cloned();
+        }
         let members = self.members()?;
         let mut others = self.known.values();
-        let is_same = others.all(|(it, _)| it.ledger.as_ref() == Some(members.ledger()));
+        let is_same = others.all(|(it, _)| it.ledger.as_ref() == Some(members.digest()));
         is_same.then_some(members)
     }
 
     /// What this node tells all others, when that is due.
     pub fn step(&mut self, now: Instant) -> Option<Introduction> {
         self.known.retain(|_, (_, heard)| now.since(*heard) < FRESH);
-        if now < self.due {
+        if now < self.next_deadline() {
             return None;
         }
-        self.due = now + ASKING;
+        self.due = now + self.foreign().map_or(ASKING, |_| ASKING_SELDOM);
         Some(Introduction {
             key: self.own.key,
-            ledger: self.members().map(|members| *members.ledger()),
+            ledger: self.members().map(|members| *members.digest()),
+            founders: None,
         })
     }
 
     pub fn next_deadline(&self) -> Instant {
-        match self.founders {
-            // Only others can have a reason to say something.
-            None => Instant::FAR_FUTURE,
-            Some(_) => self.due,
+        match (self.founders, self.wanted) {
+            (None, None) => Instant::FAR_FUTURE,
+            _ => self.due,
         }
     }
 }

@@ -54,17 +54,20 @@ impl Heads {
         self.note_quote(around.now(), running);
         let anchors = around.get::<Security>().audit.anchors();
         let newest = anchors.newest().filter(|it| self.noted < Some(it.number));
-        let Some(record) = newest.filter(|_| running.members.list().len() > 1) else {
+        let Some(record) = newest.filter(|_| running.members().list().len() > 1) else {
             return;
         };
         self.noted = Some(record.number);
         let (entries, head) = (record.anchor.entries, Hex(&record.anchor.head));
         let text = format!("{}{entries} entries: {head}", self.prefix(running.node()));
         // What is refused is seen in `bft status`.
-        let _ = running.bft.append(around.now(), text.as_bytes());
+        let _ = running.party.bft.append(around.now(), text.as_bytes());
         // The quote is younger than the ledger's head, which nobody could foresee.
         let mut nonce = Nonce::new();
-        if nonce.extend_from_slice(&running.bft.state().head).is_ok() {
+        if nonce
+            .extend_from_slice(&running.party.bft.state().head)
+            .is_ok()
+        {
             self.quote = sealing::ask(around, TpmRequest::Quote(nonce)).ok();
         }
     }
@@ -81,7 +84,7 @@ impl Heads {
             let [key, message, signature] = parts;
             let boot = self.boot(running.node());
             let text = format!("TPM quote of {boot}: {key} {message} {signature}");
-            let _ = running.bft.append(now, text.as_bytes());
+            let _ = running.party.bft.append(now, text.as_bytes());
         }
     }
 
@@ -89,8 +92,8 @@ impl Heads {
     pub fn compare(&self, running: &Running, chain: &Chain) -> Comparison {
         let prefix = self.prefix(running.node());
         let mut comparison = Comparison::default();
-        for entry in running.bft.entries(1) {
-            if Some(entry.request.author) != running.members.signer(running.node()) {
+        for entry in running.party.bft.entries(1) {
+            if entry.node != running.node() {
                 continue;
             }
             let text = core::str::from_utf8(&entry.request.text).ok();

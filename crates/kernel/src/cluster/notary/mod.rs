@@ -9,14 +9,14 @@ mod commands;
 mod document;
 mod founding;
 mod heads;
-mod members;
+mod keys;
+mod membership;
 mod record;
 mod running;
 mod sealing;
 mod turn;
 
 pub use document::Document;
-pub use members::{Keys, Member, Members};
 pub use turn::ENTRY;
 
 use crate::cluster::raft::Unreadable;
@@ -70,8 +70,9 @@ impl Notary {
     }
 
     /// Does it wait for other founders?
-    const fn is_founding(&self) -> bool {
-        self.founders.is_some() && matches!(self.stage, Stage::Founding(..))
+    fn is_founding(&self) -> bool {
+        self.founders.is_some()
+            && matches!(&self.stage, Stage::Founding(_, it) if it.foreign().is_none())
     }
 
     fn running(&self) -> Result<&Running, Failure> {
@@ -82,6 +83,7 @@ impl Notary {
     }
 
     fn running_mut(&mut self) -> Result<&mut Running, Failure> {
+        self.is_woken = true;
         match &mut self.stage {
             Stage::Running(running) => Ok(running),
             stage => Err(stage.reason(self.founders)),
@@ -98,8 +100,15 @@ impl Stage {
             (Self::Locked(reason), _) => {
                 Failure::new(format_args!("this node cannot sign: {}", reason.text))
             }
+            (Self::Founding(_, founding), _) if let Some(founders) = founding.foreign() => {
+                let name = founders.name();
+                Failure::new(format_args!(
+                    "other nodes have a ledger; to take part: bft join {name}"
+                ))
+            }
             (Self::Founding(..), None) => {
-                "there is no ledger: boot all its members with founders=NUMBER".into()
+                "there is no ledger: boot all its members with founders=NUMBER, or see bft join"
+                    .into()
             }
             (Self::Founding(_, founding), Some(founders)) => Failure::new(format_args!(
                 "no ledger yet: {} of {founders} founders have joined",

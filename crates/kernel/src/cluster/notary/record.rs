@@ -1,6 +1,6 @@
 //! What a notary's log holds beside the records of the agreement.
 
-use super::members::{Members, PublicKey};
+use crate::cluster::bft::{Members, PublicKey};
 use crate::cluster::raft::{Reader, Unreadable, Writer};
 use alloc::vec::Vec;
 

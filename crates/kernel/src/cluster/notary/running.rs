@@ -1,20 +1,23 @@
-//! A member of a ledger, and who waits there for certificates.
+//! A node with a ledger, and who waits there for certificates.
 
 use super::document::Document;
 use super::founding::Introduction;
-use super::members::{Keys, Member, Members};
+use super::keys::Ed25519;
 use super::record::Own;
 use super::sealing::Secret;
 use crate::base::disk::SECTOR_BYTES;
 use crate::base::job::Order;
 use crate::base::time::{Duration, Instant};
 use crate::cluster::Cluster;
-use crate::cluster::bft::{Bft, Liar, Lie, Recovery, Refusal, Sequence, Settings, Signer, Start};
+use crate::cluster::bft::{
+    Certificate, Checked, Keyring, Member, Members, Party, Recovery, Sequence, Settings, Signer,
+    Start,
+};
+use crate::cluster::raft::Unreadable;
 use crate::cluster::transport::Channel;
 use crate::storage::log::Log;
-use crate::subsystem::Reply;
-use alloc::boxed::Box;
-use alloc::vec;
+use crate::subsystem::{Answer, Around, Reply};
+use alloc::rc::Rc;
 use alloc::vec::Vec;
 
 /// The ledger's newest entries may take so much of the log: they are in it twice, beside what is being agreed on.
@@ -24,57 +27,49 @@ const SIGNATURE_NANOS: u64 = 50_000;
 
 pub type Certified = Result<Document, &'static str>;
 
-struct Waiting {
-    number: u64,
-    reply: Reply<Certified>,
-}
-
 pub struct Running {
-    pub members: Members,
-    pub keys: Keys,
-    pub bft: Bft,
-    own: Member,
+    pub party: Party,
+    pub own: Member,
     secret: Secret,
-    signer: Signer,
-    liar: Option<Liar>,
-    waiting: Vec<Waiting>,
+    /// Who waits for own entries and for reads, by their numbers.
+    pub writers: Vec<(u64, Reply<Certified>)>,
+    pub readers: Vec<(u64, Reply<()>)>,
+    /// Cores beside the first, and the signatures that they are checking.
+    workers: usize,
+    checks: Vec<Answer<Checked>>,
 }
 
 impl Running {
-    /// `None` for a node that is no member.
     pub fn new(
-        now: Instant,
+        around: &Around,
         (node, secret): (u8, Secret),
-        members: Members,
+        founders: Members,
         recovery: Recovery,
         log: &Log,
-    ) -> Option<Self> {
-        let signer = members.signer(node)?;
-        let keys = Keys::new(&members, Some(secret.key.clone()));
+    ) -> Result<Self, Unreadable> {
         let area = (log.view().area_sectors * SECTOR_BYTES as u64 / AREA_PART) as usize;
-        let settings = Settings::default();
+        let (settings, key) = (Settings::default(), secret.public());
+        let own = Member { node, key };
         let start = Start {
-            me: signer,
-            sizes: members.sizes(),
+            own,
+            founders,
             settings: Settings {
                 ledger_bytes_max: settings.ledger_bytes_max.min(area),
                 ..settings
             },
-            keys: Box::new(keys.clone()),
+            keyring: Rc::new(Ed25519(Some(secret.key.clone()))),
         };
-        let key = secret.public();
-        let mut bft = Bft::new(recovery, start, now);
+        let mut party = Party::new(recovery, start, around.now())?;
         // Whoever waited for older entries has gone.
-        while bft.next_decided().is_some() {}
-        Some(Self {
-            bft,
-            own: Member { node, key },
-            members,
-            keys,
+        while party.bft.next_decided().is_some() {}
+        Ok(Self {
+            party,
+            own,
             secret,
-            signer,
-            liar: None,
-            waiting: Vec::new(),
+            writers: Vec::new(),
+            readers: Vec::new(),
+            workers: around.cpu().cores.len().saturating_sub(1),
+            checks: Vec::new(),
         })
     }
 
@@ -82,26 +77,26 @@ impl Running {
         self.own.node
     }
 
-    pub fn append(
-        &mut self,
-        now: Instant,
-        text: &[u8],
-        reply: Reply<Certified>,
-    ) -> Result<(), Refusal> {
-        let number = self.bft.append(now, text)?;
-        self.waiting.push(Waiting { number, reply });
-        Ok(())
+    pub fn members(&self) -> &Members {
+        &self.party.bft.lineage().present().members
+    }
+
+    pub fn founders(&self) -> &Members {
+        self.party.bft.lineage().founders()
+    }
+
+    pub fn is_member(&self) -> bool {
+        self.members().list().contains(&self.own)
     }
 
     /// The certificate of an entry that is still here.
     pub fn document(&self, entry: u64) -> Option<Document> {
-        let entries = self.bft.entries(entry);
+        let entries = self.party.bft.entries(entry);
         let found = entries.first().filter(|found| found.entry == entry)?;
-        let (author, number) = (found.request.author, found.request.number);
-        Some(Document {
-            members: self.members.clone(),
-            certificate: self.bft.certificate(author, number)?,
-        })
+        Some(Document::new(
+            self.party.bft.lineage(),
+            found.certificate()?,
+        ))
     }
 
     /// Checks all that is here, on another core: how many batches, or the first one that is wrong.
@@ -111,16 +106,19 @@ impl Running {
         Order,
         impl FnOnce() -> Result<usize, Sequence> + Send + 'static,
     ) {
-        let decided: Vec<_> = self.bft.decided().cloned().collect();
-        let (keys, sizes) = (self.keys.clone(), self.members.sizes());
-        let signatures = (decided.len() * sizes.quorum) as u64;
-        let order = Order::usual(Duration::from_nanos(signatures * SIGNATURE_NANOS));
+        let decided: Vec<_> = self.party.bft.decided().cloned().collect();
+        let lineage = self.party.bft.lineage().clone();
+        let order = Order::long(cost(decided.len() * self.members().sizes().quorum));
         let work = move || {
-            for it in &decided {
-                let mut state = it.before.clone();
-                state.apply(&it.batch);
-                if state != it.checkpoint.state || !it.checkpoint.is_valid(&keys, &sizes) {
-                    return Err(state.sequence);
+            for of_era in decided.chunk_by(|a, b| a.before.era == b.before.era) {
+                let era = lineage.era(of_era[0].before.era);
+                let (keys, sizes) = (Ed25519(None).keys(era), era.members.sizes());
+                for it in of_era {
+                    let mut state = it.before.clone();
+                    state.apply(&it.batch);
+                    if state != it.checkpoint.state || !it.checkpoint.is_valid(&*keys, &sizes) {
+                        return Err(state.sequence);
+                    }
                 }
             }
             Ok(decided.len())
@@ -128,110 +126,120 @@ impl Running {
         (order, work)
     }
 
-    /// Has it lie in that way from now on, together with other nodes.
-    pub fn lie(&mut self, lie: Option<Lie>, accomplices: &[u8], seed: u64) {
-        let signers = accomplices.iter().filter_map(|it| self.members.signer(*it));
-        let accomplices = signers.fold(0, |bits, signer| bits | 1 << signer.0);
-        self.liar = lie.map(|lie| {
-            let keys = Box::new(self.keys.clone());
-            let lies = (vec![lie], accomplices);
-            Liar::new(self.signer, self.members.sizes(), lies, keys, seed)
-        });
-    }
-
     pub const fn has_key_in_tpm(&self) -> bool {
         self.secret.is_in_tpm
     }
 
-    pub const fn is_lying(&self) -> bool {
-        self.liar.is_some()
-    }
-
     pub fn receive(&mut self, now: Instant, cluster: &mut Cluster) {
-        let mut strangers = Vec::new();
         while let Some((from, message)) = cluster.take(Channel::Notary) {
-            if Introduction::is_one(message) {
-                strangers.push(from);
-            } else if let Some(from) = self.members.signer(from) {
-                if let Some(liar) = &mut self.liar {
-                    liar.hear(message);
-                }
+            if !Introduction::is_one(message) {
                 // What is not understood is counted.
-                let _ = self.bft.receive(now, from, message);
+                let _ = self.party.receive(now, from, message);
+                if self.workers == 0 {
+                    self.party.bft.check_here();
+                }
+            } else if Introduction::parse(message).is_ok_and(|it| it.founders.is_none()) {
+                let answer = Introduction {
+                    key: self.own.key,
+                    ledger: Some(*self.founders().digest()),
+                    founders: Some(self.founders().clone()),
+                };
+                // If it is lost, the question comes again.
+                let _ = cluster.send(from, Channel::Notary, &answer.bytes());
             }
         }
-        // They may not have heard that the ledger has begun.
-        let introduction = Introduction {
-            key: self.own.key,
-            ledger: Some(*self.members.ledger()),
-        };
-        for node in strangers {
-            let _ = cluster.send(node, Channel::Notary, &introduction.bytes());
+    }
+
+    /// Has the other cores check signatures.
+    pub fn check(&mut self, around: &mut Around) {
+        let bft = &mut self.party.bft;
+        for answer in self.checks.extract_if(.., |answer| answer.has_come()) {
+            if let Some(Ok(checked)) = answer.take() {
+                bft.on_checked(around.now(), checked);
+            }
+        }
+        while self.checks.len() < self.workers
+            && let Some(check) = bft.next_check()
+        {
+            // Before the slices of workloads: other nodes wait for it.
+            let order = Order {
+                priority: u8::MAX,
+                ..Order::usual(cost(check.signatures()))
+            };
+            let keys = bft.keys();
+            match around.start_job(order, move || check.run(&*keys)) {
+                Ok(answer) => self.checks.push(answer),
+                Err(_) => bft.check_here(),
+            }
         }
     }
 
     pub fn step(&mut self, now: Instant, log: &mut Log, cluster: &mut Cluster) {
-        self.bft.step(now, log.durable());
-        self.bft.persist(&mut |record| log.append(record).ok());
-        self.answer();
-        while let Some((to, bytes)) = self.bft.next_message() {
-            let told = match &mut self.liar {
-                Some(liar) => liar.tell(to, bytes),
-                None => vec![bytes],
-            };
-            let node = self.members.node(to).unwrap_or_default();
-            for bytes in told {
-                // What is lost is asked for.
-                let _ = cluster.send(node, Channel::Notary, &bytes);
-            }
+        self.party.step(now, log.durable());
+        self.party
+            .bft
+            .persist(&mut |record| log.append(record).ok());
+        self.answer_writers();
+        self.answer_readers();
+        while let Some((node, bytes)) = self.party.next_message() {
+            // What is lost is asked for.
+            let _ = cluster.send(node, Channel::Notary, &bytes);
         }
         self.mind_log(log);
     }
 
-    fn answer(&mut self) {
-        let mut is_news = false;
-        while self.bft.next_decided().is_some() {
-            is_news = true;
-        }
-        if !is_news && self.waiting.iter().all(|it| !it.reply.is_abandoned()) {
-            return;
-        }
-        let done = self.bft.entries_of(self.signer);
-        let (bft, members) = (&self.bft, &self.members);
-        self.waiting.retain(|waiting| {
-            if waiting.number > done {
-                return !waiting.reply.is_abandoned();
-            }
-            let certificate = bft.certificate(self.signer, waiting.number);
-            let document = certificate.map(|certificate| Document {
-                members: members.clone(),
-                certificate,
+    fn answer_writers(&mut self) {
+        let bft = &mut self.party.bft;
+        while let Some(decided) = bft.next_decided() {
+            let me = bft.lineage().era(decided.before.era).signer(&self.own);
+            self.writers.retain(|(number, reply)| {
+                let certificate = Certificate::of(&decided, me, *number);
+                let document = certificate.map(|it| Document::new(bft.lineage(), it));
+                document.map(|it| reply.offer(Ok(it))).is_none()
             });
-            let lost = "the entry is in the ledger, but this node was away and has no proof of it";
-            waiting.reply.offer(document.ok_or(lost));
+        }
+        self.writers.retain(|(number, reply)| {
+            let reason = match bft.view().me {
+                Signer::OUTSIDER => "this node was removed from the members meanwhile",
+                me if *number > bft.entries_of(me) => return !reply.is_abandoned(),
+                _ => "the entry is in the ledger, but this node was away and has no proof of it",
+            };
+            reply.offer(Err(reason));
             false
         });
     }
 
-    /// Gives up what is not needed any more. The key and the members move to the end first.
+    fn answer_readers(&mut self) {
+        let bft = &mut self.party.bft;
+        self.readers.retain(|(number, reply)| {
+            let is_over = bft.is_read(*number) || reply.is_abandoned();
+            if is_over {
+                bft.end_read(*number);
+                reply.offer(());
+            }
+            !is_over
+        });
+    }
+
+    /// Gives up what is not needed any more. The founders and the key move to the end first.
     fn mind_log(&mut self, log: &mut Log) {
-        let Some(needed) = self.bft.needed_from(log.durable()) else {
+        let needed = self.party.bft.needed_from(log.durable());
+        let Some(needed) = needed.filter(|_| log.durable().covers(self.secret.record)) else {
             return;
         };
         if self.secret.record >= needed {
             // An error shows in the log's own state.
             let _ = log.checkpoint(needed);
-            return;
-        }
-        if !log.durable().covers(self.secret.record) {
-            return;
-        }
-        let own = [Own::Founded(self.members.clone()), self.secret.own()];
-        for own in own {
-            match log.append(&own.bytes()) {
-                Ok(record) => self.secret.record = record,
-                Err(_) => return,
-            }
+        } else if log
+            .append(&Own::Founded(self.founders().clone()).bytes())
+            .is_ok()
+            && let Ok(record) = log.append(&self.secret.own().bytes())
+        {
+            self.secret.record = record;
         }
     }
+}
+
+const fn cost(signatures: usize) -> Duration {
+    Duration::from_nanos(signatures as u64 * SIGNATURE_NANOS)
 }

@@ -1,7 +1,7 @@
 //! A node's secret key: in the TPM if there is one, else on the disk.
 
-use super::members::PublicKey;
 use super::record::Own;
+use crate::cluster::bft::PublicKey;
 use crate::security::ask_tpm;
 use crate::security::measured::request::{Request, TpmRequest};
 use crate::storage::log::{Log, Lsn};

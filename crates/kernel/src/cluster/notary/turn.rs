@@ -2,7 +2,6 @@
 
 use super::founding::{Founding, Introduction};
 use super::heads::Heads;
-use super::members::{Member, Members};
 use super::record::Own;
 use super::running::Running;
 use super::sealing::{self, Secret};
@@ -11,7 +10,7 @@ use crate::base::log::Level;
 use crate::base::measurement::{Value, Visit, hand_out};
 use crate::base::time::Instant;
 use crate::cluster::Cluster;
-use crate::cluster::bft::{self, BFT_BATCH_BYTES, Recovery};
+use crate::cluster::bft::{self, BFT_BATCH_BYTES, Member, Members, Recovery};
 use crate::cluster::raft::Unreadable;
 use crate::cluster::transport::{Channel, PeerState};
 use crate::limits::LOG_SMALL_BATCH_BYTES;
@@ -27,11 +26,15 @@ use ed25519_dalek::SigningKey;
 
 /// The key, the members, votes and the newest entries.
 const LOG: LogArea = LogArea::small("notary", 30, 2);
-/// A record holds a batch, two states and the signatures of a quorum.
+/// A record holds a batch, a state and the signatures of a quorum.
 const _: () = assert!(BFT_BATCH_BYTES + 4096 <= LOG_SMALL_BATCH_BYTES);
 
 pub const ENTRY: Entry = Entry {
-    commands: &[super::commands::ROWS, super::commands::AUDIT_ROWS],
+    commands: &[
+        super::commands::ROWS,
+        super::membership::ROWS,
+        super::commands::AUDIT_ROWS,
+    ],
     limits: &[bft::OWN],
     logs: &[LOG],
     ..Entry::of(|around| Box::new(Notary::new(around)))
@@ -126,7 +129,7 @@ impl Notary {
                     is_in_tpm: false,
                     record,
                 };
-                self.begin(around.now(), secret, read, log)
+                self.begin(around, secret, read, log)
             }
             Some(_) => match sealing::ask(around, TpmRequest::LoadKey) {
                 Ok(answer) => Stage::Unsealing(Box::new(read), answer),
@@ -136,10 +139,10 @@ impl Notary {
     }
 
     /// Goes on where the log has ended.
-    fn begin(&self, now: Instant, secret: Secret, read: Read, log: &Log) -> Stage {
+    fn begin(&self, around: &Around, secret: Secret, read: Read, log: &Log) -> Stage {
         match read.members {
             None => self.found(secret),
-            Some(members) => self.run(now, secret, members, read.recovery, log),
+            Some(members) => self.run(around, secret, members, read.recovery, log),
         }
     }
 
@@ -170,7 +173,7 @@ impl Notary {
                             is_in_tpm: true,
                             record,
                         };
-                        self.begin(around.now(), secret, *read, log)
+                        self.begin(around, secret, *read, log)
                     }
                     Err(reason) => Stage::Locked(reason),
                 };
@@ -189,17 +192,15 @@ impl Notary {
 
     fn run(
         &self,
-        now: Instant,
+        around: &Around,
         secret: Secret,
         members: Members,
         recovery: Recovery,
         log: &Log,
     ) -> Stage {
-        let own = (self.node, secret.clone());
-        match Running::new(now, own, members, recovery, log) {
-            Some(running) => Stage::Running(Box::new(running)),
-            // The machine has got another number.
-            None => self.found(secret),
+        match Running::new(around, (self.node, secret), members, recovery, log) {
+            Ok(running) => Stage::Running(Box::new(running)),
+            Err(error) => Stage::Unreadable(error),
         }
     }
 
@@ -222,7 +223,7 @@ impl Notary {
                 let founded = Own::Founded(members.clone());
                 if log.append(&founded.bytes()).is_ok() {
                     let secret = secret.clone();
-                    self.stage = self.run(now, secret, members, Recovery::default(), log);
+                    self.stage = self.run(around, secret, members, Recovery::default(), log);
                     // It has something to say at once.
                     self.is_woken = true;
                 }
@@ -230,6 +231,7 @@ impl Notary {
             Stage::Running(running) => {
                 self.heads.note(around, running);
                 running.receive(now, cluster);
+                running.check(around);
                 running.step(now, log, cluster);
             }
             _ => {}
@@ -279,7 +281,7 @@ impl Subsystem for Notary {
         match &self.stage {
             _ if self.is_woken => Some(around.now()),
             Stage::Founding(_, founding) => Some(founding.next_deadline()),
-            Stage::Running(running) => Some(running.bft.next_deadline()),
+            Stage::Running(running) => Some(running.party.bft.next_deadline()),
             _ => None,
         }
     }
@@ -288,7 +290,7 @@ impl Subsystem for Notary {
         let Ok(running) = self.running() else {
             return;
         };
-        let view = running.bft.view();
+        let view = running.party.bft.view();
         view.counters.visit(&[], visit);
         let measured = [
             (

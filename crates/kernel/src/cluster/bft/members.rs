@@ -1,13 +1,12 @@
 //! Who belongs to a ledger, and their keys.
 
+use super::{BFT_MEMBERS_MAX, Signer, Sizes};
 use crate::base::digest::{Digest, Hasher, Hex};
-use crate::cluster::bft::{BFT_MEMBERS_MAX, Signature, Signatures, Signer, Sizes, Statement};
 use crate::cluster::raft::{Reader, Unreadable, Writer};
 use alloc::vec::Vec;
-use ed25519_dalek::{Signer as _, SigningKey, VerifyingKey};
 
 /// So long that nobody finds other members with the same name.
-const NAME_BYTES: usize = 16;
+pub const NAME_BYTES: usize = 16;
 
 pub type PublicKey = [u8; 32];
 
@@ -17,11 +16,11 @@ pub struct Member {
     pub key: PublicKey,
 }
 
-/// In the order of their numbers; they never change.
+/// In the order of their numbers.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Members {
     list: Vec<Member>,
-    ledger: Digest,
+    digest: Digest,
 }
 
 impl Members {
@@ -36,18 +35,17 @@ impl Members {
             hasher.update(&[member.node]);
             hasher.update(&member.key);
         }
-        let ledger = hasher.finish();
-        Ok(Self { list, ledger })
+        let digest = hasher.finish();
+        Ok(Self { list, digest })
     }
 
-    /// What the ledger is called in all signatures; it follows from its members.
-    pub const fn ledger(&self) -> &Digest {
-        &self.ledger
+    pub const fn digest(&self) -> &Digest {
+        &self.digest
     }
 
-    /// As much of it as people compare.
+    /// What a ledger is called that they found.
     pub fn name(&self) -> Hex<'_> {
-        Hex(&self.ledger[..NAME_BYTES])
+        Hex(&self.digest[..NAME_BYTES])
     }
 
     pub fn list(&self) -> &[Member] {
@@ -83,43 +81,5 @@ impl Members {
             })
         };
         Self::new((0..count).map(one).collect::<Result<_, _>>()?)
-    }
-}
-
-/// The members' keys, and this node's own one if it is a member.
-#[derive(Clone)]
-pub struct Keys {
-    own: Option<SigningKey>,
-    ledger: Digest,
-    /// `None` for a key that is none; nothing of its owner counts.
-    members: Vec<Option<VerifyingKey>>,
-}
-
-impl Keys {
-    pub fn new(members: &Members, own: Option<SigningKey>) -> Self {
-        let keys = members.list.iter();
-        Self {
-            own,
-            ledger: members.ledger,
-            members: keys
-                .map(|member| VerifyingKey::from_bytes(&member.key).ok())
-                .collect(),
-        }
-    }
-}
-
-impl Signatures for Keys {
-    /// Whoever has no key signs with zeros, which are valid for nobody.
-    fn sign(&self, statement: &Statement) -> Signature {
-        let bytes = statement.bytes(&self.ledger);
-        let own = self.own.as_ref();
-        own.map_or([0; 64], |own| own.sign(&bytes).to_bytes())
-    }
-
-    fn is_valid(&self, signer: Signer, statement: &Statement, signature: &Signature) -> bool {
-        let key = self.members.get(signer.index()).and_then(Option::as_ref);
-        let signature = ed25519_dalek::Signature::from_bytes(signature);
-        let bytes = statement.bytes(&self.ledger);
-        key.is_some_and(|key| key.verify_strict(&bytes, &signature).is_ok())
     }
 }

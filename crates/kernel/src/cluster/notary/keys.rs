@@ -1,0 +1,97 @@
+//! Signatures by Ed25519, and MACs with a key for each two members.
+
+use crate::base::digest::{Digest, sha256};
+use crate::cluster::bft::{Era, Keyring, Signature, Signatures, Signer, Statement, Tag, Verifier};
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+use ed25519_dalek::{Signer as _, SigningKey, VerifyingKey};
+use hmac::{Hmac, KeyInit, Mac};
+use sha2::Sha256;
+
+/// With this node's secret key, or without one to check signatures.
+pub struct Ed25519(pub Option<SigningKey>);
+
+struct Keys {
+    own: Option<SigningKey>,
+    domain: Digest,
+    /// `None` for a key that is none; nothing of its owner counts.
+    members: Vec<Option<VerifyingKey>>,
+    /// One for each other member.
+    macs: Vec<Option<Hmac<Sha256>>>,
+}
+
+impl Keyring for Ed25519 {
+    fn keys(&self, era: &Era) -> Arc<dyn Signatures> {
+        let members = era.members.list().iter();
+        let members = members.map(|member| VerifyingKey::from_bytes(&member.key).ok());
+        let members: Vec<_> = members.collect();
+        // X25519 with the same keys, so that members need to know nothing else of each other.
+        let mac = |other: &Option<VerifyingKey>| {
+            let own = self.0.as_ref()?;
+            let other = other.filter(|other| *other != own.verifying_key())?;
+            let shared = other.to_montgomery().mul_clamped(own.to_scalar_bytes());
+            let key = sha256(&[b"rayos ledger MAC", &era.domain, shared.as_bytes()]);
+            Hmac::new_from_slice(&key).ok()
+        };
+        Arc::new(Keys {
+            own: self.0.clone(),
+            domain: era.domain,
+            macs: members.iter().map(mac).collect(),
+            members,
+        })
+    }
+}
+
+impl Verifier for Keys {
+    /// One by one: the equation for whole batches accepts signatures that this does not, and a liar could get one of
+    /// them into a certificate.
+    fn is_valid(&self, signer: Signer, statement: &Statement, signature: &Signature) -> bool {
+        let key = self.members.get(signer.index()).and_then(Option::as_ref);
+        let signature = ed25519_dalek::Signature::from_bytes(signature);
+        let bytes = statement.bytes(&self.domain);
+        key.is_some_and(|key| key.verify_strict(&bytes, &signature).is_ok())
+    }
+}
+
+impl Signatures for Keys {
+    /// Whoever has no key signs with zeros, which are valid for nobody.
+    fn sign(&self, statement: &Statement) -> Signature {
+        let bytes = statement.bytes(&self.domain);
+        let own = self.own.as_ref();
+        own.map_or([0; 64], |own| own.sign(&bytes).to_bytes())
+    }
+
+    fn tag(&self, from: Signer, to: Signer, message: &[u8]) -> Tag {
+        let of = |signer: Signer| self.macs.get(signer.index())?.clone();
+        let tag = of(from).or_else(|| of(to)).and_then(|mac| {
+            let mac = mac.chain_update([from.0, to.0]).chain_update(message);
+            mac.finalize().into_bytes().first_chunk().copied()
+        });
+        tag.unwrap_or_default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::bft::{Lineage, Member, Members};
+
+    #[test]
+    fn only_its_two_members_can_make_a_tag() {
+        let secret = |node| SigningKey::from_bytes(&[node; 32]);
+        let member = |node| Member {
+            node,
+            key: secret(node).verifying_key().to_bytes(),
+        };
+        let members = Members::new([1, 2, 3].map(member).to_vec()).expect("three members");
+        let lineage = Lineage::new(members);
+        let tag = |node, from, to, message| {
+            let keys = Ed25519(Some(secret(node))).keys(lineage.present());
+            keys.tag(Signer(from), Signer(to), message)
+        };
+        assert_eq!(tag(1, 0, 1, b"a"), tag(2, 0, 1, b"a"));
+        assert_ne!(tag(1, 0, 1, b"a"), tag(3, 0, 1, b"a"));
+        assert_ne!(tag(1, 0, 1, b"a"), tag(1, 1, 0, b"a"));
+        assert_ne!(tag(1, 0, 1, b"a"), tag(1, 0, 1, b"b"));
+    }
+}
