@@ -81,8 +81,11 @@ impl Trial {
         })
     }
 
-    fn leader(&mut self, at: u8) -> anyhow::Result<u8> {
+    /// Asks all nodes in turn: one that is alone with its wish for another leader names none.
+    fn leader(&mut self, nodes: &[u8]) -> anyhow::Result<u8> {
+        let mut nodes = nodes.iter().cycle();
         poll::until("a leader", WITHIN, || {
+            let at = *nodes.next().context("no nodes")?;
             let answer = self.cluster.run(at, "bft status | json")?;
             let report = Report::parse(&answer.output)?;
             let leader = report.fields("this node")?["leader"].as_u64();
@@ -93,7 +96,7 @@ impl Trial {
     /// As many as may lie do so together, the leader among them. Then they are honest again.
     fn endure(&mut self, lie: &str) -> anyhow::Result<()> {
         let all: Vec<u8> = self.cluster.numbers().collect();
-        let leader = self.leader(all[0])?;
+        let leader = self.leader(&all)?;
         let next = all.iter().cycle().skip(usize::from(leader) - 1);
         let mut next = next.take(all.len()).copied();
         let liars: Vec<u8> = next.by_ref().take(Sizes::of(all.len()).faulty).collect();

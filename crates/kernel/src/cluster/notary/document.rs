@@ -182,6 +182,12 @@ mod tests {
     }
 
     #[test]
+    fn a_certificate_from_before_there_were_eras_is_still_valid() {
+        let document = Document::find(include_str!("before_eras.txt"));
+        assert_eq!(document.map(|it| it.verify()), Ok(Ok(())));
+    }
+
+    #[test]
     fn every_changed_bit_of_a_certificate_is_noticed() {
         let bytes = document().bytes();
         for place in 0..bytes.len() {
