@@ -105,7 +105,7 @@ limits! {
     NETWORK_SEND_SEGMENTS_MAX = 64;
 
     /// Tenants with their own quotas and counters; the first one is the kernel.
-    TENANTS_MAX = 8;
+    TENANTS_MAX = 256;
     /// Default quota: bytes of display memory for each tenant.
     GPU_TENANT_BYTES = 128 << 20;
     /// Pending GPU commands of a tenant; more would delay the other tenants.
@@ -138,13 +138,13 @@ limits! {
     FIREWALL_RULES_MAX = 256;
     /// Flows that the firewall follows; a machine has one for each 32 KiB of its memory, and 1024 at least.
     FLOWS_MAX = 32 * 1024;
-    /// Flows that one tenant begins, so that all seven together leave room for others.
+    /// Flows that one tenant begins, so that it leaves room for others.
     FLOWS_TENANT_MAX = 128;
     /// Ports opened by services.
     FIREWALL_OFFERS_MAX = 256;
 
-    /// Interfaces: the loopback, one a port for the kernel, one a tenant.
-    INTERFACES_MAX = 1 + NETWORK_PORTS_MAX + TENANTS_MAX;
+    /// Interfaces: the loopback, one a port for the kernel, eight for tenants.
+    INTERFACES_MAX = 1 + NETWORK_PORTS_MAX + 8;
     /// IPv4 addresses of an interface.
     IPV4_ADDRESSES_MAX = 4;
     /// IPv6 addresses of one interface: link-local, and one for each prefix of each router.
@@ -227,10 +227,8 @@ limits! {
     BENCH_SAMPLES = 256;
     /// Typed keys of which it is known how long they waited for their answer.
     ANSWERS_REMEMBERED = 1000;
-    /// Tenants in the tables of rights.
-    SUBJECT_TENANTS_MAX = 64;
     /// Subjects that can have rights: tenants, four consoles, HTTP clients with and without a token, two spare.
-    SUBJECTS_MAX = SUBJECT_TENANTS_MAX + 8;
+    SUBJECTS_MAX = TENANTS_MAX + 8;
     /// Granted capabilities.
     GRANTS_MAX = 256;
     /// Delegated capabilities.
@@ -328,7 +326,7 @@ limits! {
     DNS_MESSAGE_MAX = 4096;
 
     /// DHCP clients, one for each tenant's interface.
-    DHCP_CLIENTS_MAX = TENANTS_MAX;
+    DHCP_CLIENTS_MAX = 8;
     /// Events in a DHCP client's history.
     DHCP_HISTORY_MAX = 16;
     /// Messages and actions of a DHCP client in one step.

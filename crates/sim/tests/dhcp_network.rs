@@ -203,7 +203,7 @@ fn a_cut_link_takes_the_address_and_a_mended_one_brings_it_back() {
 fn all_tenants_have_addresses_side_by_side() {
     let mut lab = Lab::new(5, 1, None);
     lab.run_for(seconds(1));
-    for tenant in Tenant::all().skip(1) {
+    for tenant in Tenant::all().take(Tenant::STANDARD).skip(1) {
         lab.ask(0, &format!("cap grant tenant-{tenant} NET 1h"));
         let added = lab.ask(0, &format!("device tenant {tenant}"));
         assert!(added.contains("added"), "{added}");

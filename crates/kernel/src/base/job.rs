@@ -68,13 +68,18 @@ pub struct EndedJob {
 /// Every so many jobs, the oldest one is next, so that nobody waits for ever.
 const OLDEST_EVERY: u8 = 8;
 
-#[derive(Default)]
 pub struct JobQueue {
     /// In the order of their coming.
     waiting: Vec<Job, JOBS_MAX>,
     running: [u8; TENANTS_MAX],
     /// Taken since the oldest one was next.
     taken: u8,
+}
+
+impl Default for JobQueue {
+    fn default() -> Self {
+        Self::new()
+    }
 }
 
 impl JobQueue {

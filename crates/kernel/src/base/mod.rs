@@ -47,6 +47,7 @@ pub mod registers;
 pub mod report;
 pub mod service;
 pub mod span;
+pub mod sparse;
 pub mod subject;
 pub mod sync;
 pub mod tenant;

@@ -1,7 +1,7 @@
 //! Who runs a command: the kernel, a tenant, a console, or an HTTP client.
 
 use crate::base::tenant::Tenant;
-use crate::limits::{CONSOLES_MAX, SUBJECT_TENANTS_MAX, SUBJECTS_MAX, TENANTS_MAX};
+use crate::limits::{CONSOLES_MAX, SUBJECTS_MAX, TENANTS_MAX};
 use core::fmt;
 
 /// Somebody whose rights are looked at.
@@ -22,8 +22,7 @@ pub enum Subject {
 pub struct Seat(u8);
 
 const CONSOLE_NAMES: [&str; CONSOLES_MAX] = ["serial", "screen", "display", "console"];
-const _: () = assert!(TENANTS_MAX <= SUBJECT_TENANTS_MAX);
-const _: () = assert!(SUBJECT_TENANTS_MAX + CONSOLES_MAX + 2 <= SUBJECTS_MAX);
+const _: () = assert!(TENANTS_MAX + CONSOLES_MAX + 2 <= SUBJECTS_MAX);
 
 impl Subject {
     pub const KERNEL: Self = Self::Tenant(Tenant::KERNEL);
@@ -40,9 +39,9 @@ impl Subject {
     pub const fn index(self) -> usize {
         match self {
             Self::Tenant(tenant) => tenant.index(),
-            Self::Console(Seat(index)) => SUBJECT_TENANTS_MAX + index as usize,
-            Self::Api => SUBJECT_TENANTS_MAX + CONSOLES_MAX,
-            Self::Visitor => SUBJECT_TENANTS_MAX + CONSOLES_MAX + 1,
+            Self::Console(Seat(index)) => TENANTS_MAX + index as usize,
+            Self::Api => TENANTS_MAX + CONSOLES_MAX,
+            Self::Visitor => TENANTS_MAX + CONSOLES_MAX + 1,
         }
     }
 
@@ -53,6 +52,14 @@ impl Subject {
             .map(Self::Tenant)
             .chain(consoles)
             .chain([Self::Api, Self::Visitor])
+    }
+
+    /// Is it listed even if it never held a right?
+    pub const fn is_standard(self) -> bool {
+        match self {
+            Self::Tenant(tenant) => tenant.index() < Tenant::STANDARD,
+            _ => true,
+        }
     }
 
     /// A person's name for it; a tenant may be written as its number alone.
@@ -97,7 +104,7 @@ mod tests {
             assert_eq!(Subject::parse(&subject.to_string()), Some(subject));
         }
         assert_eq!(Subject::parse("0"), Some(Subject::KERNEL));
-        for stranger in ["", "root", "tenant-", "tenant-64", "8", "-1"] {
+        for stranger in ["", "root", "tenant-", "tenant-256", "256", "-1"] {
             assert_eq!(Subject::parse(stranger), None, "{stranger}");
         }
     }

@@ -7,8 +7,15 @@ use core::fmt;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Tenant(u8);
 
+const _: () = assert!(TENANTS_MAX <= 1 << u8::BITS);
+
 impl Tenant {
     pub const KERNEL: Self = Self(0);
+    pub const LAST: Self = Self((TENANTS_MAX - 1) as u8);
+    /// The first tenants are always listed; the others take memory only once they are used.
+    pub const STANDARD: usize = 8;
+    /// Tenants from this number on are leased to pods and virtual machines.
+    pub const FIRST_LEASED: usize = 64;
 
     /// `None` when there is no tenant of that number.
     pub const fn new(number: usize) -> Option<Self> {
@@ -28,6 +35,10 @@ impl Tenant {
     /// Its place in a table of tenants.
     pub const fn index(self) -> usize {
         self.0 as usize
+    }
+
+    pub const fn is_leased(self) -> bool {
+        self.index() >= Self::FIRST_LEASED
     }
 
     pub fn all() -> impl Iterator<Item = Self> {
@@ -53,7 +64,7 @@ mod tests {
         for word in ["1", "tenant-1"] {
             assert_eq!(Tenant::parse(word), Tenant::new(1));
         }
-        for word in ["", "tenant-", "tenant1", "-1", "tenant-64"] {
+        for word in ["", "tenant-", "tenant1", "-1", "tenant-256"] {
             assert_eq!(Tenant::parse(word), None, "{word}");
         }
     }

@@ -37,8 +37,16 @@ impl Security {
     }
 }
 
-fn tenants() -> impl Iterator<Item = Tenant> {
-    Tenant::all().filter(|tenant| *tenant != Tenant::KERNEL)
+/// The others have never held a right.
+fn tenants(handlers: &DeviceHandlers) -> impl Iterator<Item = Tenant> {
+    handlers
+        .grants()
+        .subjects()
+        .iter()
+        .filter_map(|subject| match *subject {
+            Subject::Tenant(tenant) if tenant != Tenant::KERNEL => Some(tenant),
+            _ => None,
+        })
 }
 
 fn device_denials(handlers: &DeviceHandlers) -> u64 {
@@ -46,7 +54,7 @@ fn device_denials(handlers: &DeviceHandlers) -> u64 {
         let denied = Device::ALL.map(|device| handlers.counts(tenant, device).denied);
         denied.iter().sum::<u64>()
     };
-    Tenant::all().map(of).sum()
+    handlers.tenants().map(of).sum()
 }
 
 fn tenants_with_admin(handlers: &DeviceHandlers) -> u32 {
@@ -55,7 +63,7 @@ fn tenants_with_admin(handlers: &DeviceHandlers) -> u32 {
         let held = grants.held(Subject::Tenant(*tenant));
         held.contains(Capability::Administer)
     };
-    tenants().filter(holds).count() as u32
+    tenants(handlers).filter(holds).count() as u32
 }
 
 /// Checks every device capability for every tenant without grants.
@@ -65,7 +73,7 @@ fn defaults(handlers: &DeviceHandlers) -> DefaultFacts {
         tried: 0,
         allowed: 0,
     };
-    for subject in tenants().map(Subject::Tenant) {
+    for subject in tenants(handlers).map(Subject::Tenant) {
         let is_granted = grants.rights().any(|right| right.to == subject);
         if is_granted || !grants.standing(subject).is_empty() {
             continue;

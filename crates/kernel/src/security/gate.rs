@@ -153,13 +153,15 @@ impl Security {
         Ok(decision.effect)
     }
 
-    /// Updates the masks that device operations are checked against, if the policy has changed.
+    /// Updates the masks that device operations are checked against, if the policy has changed
+    /// or a tenant has got its first right.
     pub fn enforce(&mut self, handlers: &mut DeviceHandlers) {
-        if self.enforced == Some(self.policy.epoch()) {
+        let state = (self.policy.epoch(), handlers.grants().subjects().len());
+        if self.enforced.replace(state) == Some(state) {
             return;
         }
-        self.enforced = Some(self.policy.epoch());
-        for subject in Subject::all() {
+        for index in 0..state.1 {
+            let subject = handlers.grants().subjects()[index];
             // ADMIN does not apply to devices; the policy is checked for each command that
             // needs it.
             let allowed = self.policy.mandatory_mask(subject);

@@ -6,6 +6,7 @@ mod commands;
 mod facts;
 pub mod gate;
 mod launch;
+mod leases;
 pub mod measured;
 pub mod offenders;
 pub mod policy;
@@ -13,8 +14,10 @@ mod turn;
 
 use crate::base::boot_inputs::{BootInputs, Measured};
 use crate::base::digest::Digest;
+use crate::base::tenant::Tenant;
 use crate::subsystem::Answer;
 use alloc::boxed::Box;
+use alloc::collections::BTreeSet;
 use audit::compliance::{Compliance, SecretFacts};
 use audit::{Anchor, AuditTrail};
 use gate::GateCounts;
@@ -31,8 +34,10 @@ pub struct Security {
     pub compliance: Compliance,
     pub measured: Box<MeasuredBoot>,
     gate: GateCounts,
-    /// The epoch of the policy that device operations are checked against.
-    enforced: Option<u64>,
+    /// The epoch of the policy that device operations are checked against, and for how many subjects.
+    enforced: Option<(u64, usize)>,
+    /// The tenants that workloads have leased.
+    leased: BTreeSet<Tenant>,
     /// The digest of the kernel's code, on its way.
     code: Option<Answer<Measured>>,
     /// The pending anchor, and the number of its measurement.
@@ -70,6 +75,7 @@ impl Security {
             measured: MeasuredBoot::new(setup.inputs, setup.path, seed),
             gate: GateCounts::default(),
             enforced: None,
+            leased: Default::default(),
             code: None,
             anchoring: None,
             told: turn::Told::default(),

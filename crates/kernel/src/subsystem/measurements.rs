@@ -5,7 +5,6 @@ use crate::base::fixed::Text;
 use crate::base::log::Level as LogLevel;
 use crate::base::measurement::Value::{Count, Lasts, Level, Spent};
 use crate::base::measurement::{Visit, hand_out};
-use crate::base::tenant::Tenant;
 use crate::base::time::{Duration, Instant};
 use crate::drivers::handlers::{Counts, Device};
 
@@ -123,7 +122,7 @@ fn visit_log(around: &Around, visit: &mut Visit<'_>) {
 
 /// What tenants did with devices; who did nothing is left out.
 fn visit_devices(around: &Around, visit: &mut Visit<'_>) {
-    for tenant in Tenant::all() {
+    for tenant in around.handlers.tenants() {
         let number = Text::<4>::format(format_args!("{}", tenant.index()));
         for device in Device::ALL {
             let counts = around.handlers.counts(tenant, device);

@@ -7,11 +7,11 @@
 
 use super::{Capability, CapabilitySet};
 use crate::base::metric::Usage;
+use crate::base::sparse::Sparse;
 use crate::base::subject::Subject;
 use crate::base::time::{Duration, Instant};
-use crate::limits::{CAPABILITY_EVENTS_MAX, SUBJECTS_MAX};
+use crate::limits::CAPABILITY_EVENTS_MAX;
 use alloc::collections::VecDeque;
-use alloc::vec::Vec;
 
 const MERGE_WITHIN: Duration = Duration::from_secs(1);
 /// A check passes or fails.
@@ -69,17 +69,16 @@ pub struct Events {
     ring: VecDeque<Event>,
     forgotten: u64,
     /// The number of the latest check of each subject, capability and result, plus one.
-    newest: Vec<[[u64; RESULTS]; Capability::ALL.len()]>,
+    newest: Sparse<[[u64; RESULTS]; Capability::ALL.len()]>,
     counts: [u64; EventKind::ALL.len()],
 }
 
 impl Events {
-    /// Allocates everything up front.
     pub fn new() -> Self {
         Self {
             ring: VecDeque::with_capacity(CAPABILITY_EVENTS_MAX),
             forgotten: 0,
-            newest: alloc::vec![[[0; RESULTS]; Capability::ALL.len()]; SUBJECTS_MAX],
+            newest: Sparse::default(),
             counts: [0; EventKind::ALL.len()],
         }
     }

@@ -18,6 +18,7 @@ use super::events::{Event, EventKind, Events};
 use super::right::{Right, Rights};
 use super::{Capability, CapabilitySet};
 use crate::base::metric::Usage;
+use crate::base::sparse::Sparse;
 use crate::base::subject::Subject;
 use crate::base::time::{Duration, Instant};
 use crate::limits::{DELEGATION_HOPS_MAX, SUBJECTS_MAX};
@@ -38,7 +39,9 @@ pub struct Grants {
     pub(super) conditions: Conditions,
     pub(super) events: Events,
     /// Passed fast checks, by subject and capability.
-    pub(super) passes: Vec<[u64; CACHED]>,
+    pub(super) passes: Sparse<[u64; CACHED]>,
+    /// The standard subjects and all that ever held a right, sorted.
+    subjects: Vec<Subject>,
     version: u64,
     next_number: u64,
     /// When the next right expires.
@@ -48,7 +51,6 @@ pub struct Grants {
 }
 
 impl Grants {
-    /// Allocates everything up front.
     pub fn new() -> Self {
         let mut standing = [CapabilitySet::NONE; SUBJECTS_MAX];
         for subject in Subject::all().filter(|subject| holds_all_at_boot(*subject)) {
@@ -61,7 +63,8 @@ impl Grants {
             rights: Rights::default(),
             conditions: Conditions::default(),
             events: Events::new(),
-            passes: alloc::vec![[0; CACHED]; SUBJECTS_MAX],
+            passes: Sparse::default(),
+            subjects: Subject::all().filter(|it| it.is_standard()).collect(),
             version: 0,
             next_number: 1,
             next_due: None,
@@ -145,6 +148,7 @@ impl Grants {
             return self.counted(Err(GrantError::LastAdministrator));
         }
         self.standing[place] = capabilities;
+        self.list(subject);
         for (kind, changed) in [(EventKind::Grant, added), (EventKind::Revoke, taken)] {
             if !changed.is_empty() {
                 self.events.push(Event {
@@ -255,6 +259,17 @@ impl Grants {
         visit(&self.events.usage());
     }
 
+    /// The standard subjects and all that ever held a right; the others hold nothing.
+    pub fn subjects(&self) -> &[Subject] {
+        &self.subjects
+    }
+
+    fn list(&mut self, subject: Subject) {
+        if let Err(place) = self.subjects.binary_search(&subject) {
+            self.subjects.insert(place, subject);
+        }
+    }
+
     fn counted<T>(&mut self, result: Result<T, GrantError>) -> Result<T, GrantError> {
         self.refused += u64::from(result.is_err());
         result
@@ -308,6 +323,7 @@ impl Grants {
         };
         let number = self.next_number;
         self.next_number += 1;
+        self.list(order.to);
         self.rights.push(Right {
             number,
             to: order.to,
@@ -363,9 +379,10 @@ impl Grants {
             limited[place] = limited[place] | under;
             free[place] = free[place] | right.capabilities.without(under);
         }
-        for (place, allowed) in self.mandatory.iter().enumerate() {
-            let free = free[place].intersection(*allowed);
-            let limited = limited[place].intersection(*allowed);
+        for place in self.subjects.iter().map(|subject| subject.index()) {
+            let allowed = self.mandatory[place];
+            let free = free[place].intersection(allowed);
+            let limited = limited[place].intersection(allowed);
             self.cache.write(place, free, limited);
         }
     }

@@ -8,9 +8,10 @@ use super::resource::Resource;
 use crate::base::capability::{Capability, Refusal};
 use crate::base::fixed::Text;
 use crate::base::metric::Usage;
+use crate::base::sparse::Sparse;
 use crate::base::tenant::Tenant;
 use crate::base::time::{Duration, Instant};
-use crate::limits::{DEVICE_AUDIT_MAX, DEVICE_AUDIT_TEXT_MAX, TENANTS_MAX};
+use crate::limits::{DEVICE_AUDIT_MAX, DEVICE_AUDIT_TEXT_MAX};
 use alloc::collections::VecDeque;
 
 /// Denials for the same reason within this time are merged.
@@ -62,11 +63,11 @@ pub struct Audit {
     next: u64,
     forgotten: u64,
     /// The latest denial of each tenant and quota.
-    denials: [[Option<u64>; Resource::ALL.len()]; TENANTS_MAX],
+    denials: Sparse<[Option<u64>; Resource::ALL.len()]>,
     /// The latest denial of each tenant and capability.
-    refusals: [[Option<u64>; Capability::ALL.len()]; TENANTS_MAX],
+    refusals: Sparse<[Option<u64>; Capability::ALL.len()]>,
     /// The latest audited use of each tenant and capability.
-    uses: [[Option<u64>; Capability::ALL.len()]; TENANTS_MAX],
+    uses: Sparse<[Option<u64>; Capability::ALL.len()]>,
 }
 
 impl Audit {
@@ -75,9 +76,9 @@ impl Audit {
             records: VecDeque::with_capacity(DEVICE_AUDIT_MAX),
             next: 0,
             forgotten: 0,
-            denials: [[None; Resource::ALL.len()]; TENANTS_MAX],
-            refusals: [[None; Capability::ALL.len()]; TENANTS_MAX],
-            uses: [[None; Capability::ALL.len()]; TENANTS_MAX],
+            denials: Sparse::default(),
+            refusals: Sparse::default(),
+            uses: Sparse::default(),
         }
     }
 

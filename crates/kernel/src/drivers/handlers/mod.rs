@@ -21,22 +21,23 @@ use crate::base::capability::{Asked, CapabilitySet, Grants, Ticket};
 use crate::base::disk::SECTOR_BYTES;
 use crate::base::fixed::Text;
 use crate::base::metric::Usage;
+use crate::base::sparse::Sparse;
 use crate::base::subject::Subject;
 use crate::base::tenant::Tenant;
 use crate::base::time::Instant;
 use crate::base::token::redacted;
 use crate::base::token_bucket::TokenBucket;
 use crate::limits::*;
-use alloc::vec::Vec;
 use audit::Audit;
 
 pub struct DeviceHandlers {
     /// Indexed by tenant.
-    tenants: Vec<TenantState>,
+    tenants: Sparse<TenantState>,
     grants: Grants,
     audit: Audit,
 }
 
+#[derive(Clone)]
 struct TenantState {
     quotas: [QuotaState; Resource::ALL.len()],
     counts: [Counts; Device::ALL.len()],
@@ -45,6 +46,7 @@ struct TenantState {
     audited: CapabilitySet,
 }
 
+#[derive(Clone)]
 struct QuotaState {
     limit: Option<u64>,
     /// Only for quotas on usage.
@@ -89,10 +91,11 @@ struct Cost {
 }
 
 impl DeviceHandlers {
-    /// Allocates everything up front.
     pub fn new() -> Self {
+        let mut tenants = Sparse::new(TenantState::new(Tenant::LAST));
+        tenants[Tenant::KERNEL.index()] = TenantState::new(Tenant::KERNEL);
         Self {
-            tenants: Tenant::all().map(TenantState::new).collect(),
+            tenants,
             grants: Grants::new(),
             audit: Audit::new(),
         }
@@ -207,7 +210,27 @@ impl DeviceHandlers {
 
     /// Sets the capabilities whose use by the tenant must be audited.
     pub fn set_audited(&mut self, tenant: Tenant, capabilities: CapabilitySet) {
-        self.tenants[tenant.index()].audited = capabilities;
+        if self.tenants[tenant.index()].audited != capabilities {
+            self.tenants[tenant.index()].audited = capabilities;
+        }
+    }
+
+    /// The standard tenants, and those that have used a device or have quotas of their own.
+    pub fn tenants(&self) -> impl Iterator<Item = Tenant> {
+        let is_listed = |index| index < Tenant::STANDARD || self.tenants.get(index).is_some();
+        Tenant::all().filter(move |tenant| is_listed(tenant.index()))
+    }
+
+    /// Gives a tenant the default quotas again; its usage and counters stay.
+    pub fn reset_quotas(&mut self, tenant: Tenant) {
+        for (quota, resource) in self.tenants[tenant.index()]
+            .quotas
+            .iter_mut()
+            .zip(Resource::ALL)
+        {
+            let default = QuotaState::new(tenant, resource);
+            (quota.limit, quota.bucket) = (default.limit, default.bucket);
+        }
     }
 
     /// Records a line typed on a tenant's console, without its secrets.
@@ -294,7 +317,8 @@ impl DeviceHandlers {
             ),
         ];
         for (resource, name, capacity) in HELD {
-            for state in self.tenants.iter().skip(1) {
+            visit(&Usage::of(name, capacity).used(0).high_water(0).ring());
+            for state in self.tenants.entries().iter().skip(1) {
                 let quota = &state.quotas[resource.index()];
                 // Denials are not reported as refusals: the quota did its job.
                 visit(

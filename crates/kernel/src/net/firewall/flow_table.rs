@@ -15,7 +15,7 @@ use super::tuple::Hash;
 use crate::base::metric::Usage;
 use crate::base::tenant::Tenant;
 use crate::base::time::Instant;
-use crate::limits::{FLOWS_MAX, FLOWS_TENANT_MAX, TENANTS_MAX};
+use crate::limits::{FLOWS_MAX, FLOWS_TENANT_MAX};
 use crate::net::packet::Direction;
 use alloc::vec::Vec;
 use core::net::IpAddr;
@@ -24,7 +24,6 @@ use core::net::IpAddr;
 const MEMORY_PER_FLOW: u64 = 32 << 10;
 /// What the smallest machine follows.
 const FLOWS_LEAST: usize = 1_024;
-const _: () = assert!(FLOWS_TENANT_MAX * (TENANTS_MAX - 1) < FLOWS_LEAST);
 
 pub struct FlowTable {
     slots: Vec<Option<Flow>>,
@@ -149,9 +148,12 @@ impl FlowTable {
             self.expire(now);
         }
         if self.free.head == NONE {
-            let of_kernel = || self.shares.of_tenant(Tenant::KERNEL).0;
-            // Tenants cannot fill the table, so it has one or the other.
-            if let Some(slot) = self.shares.heaviest().or_else(of_kernel) {
+            let of_tenant = || {
+                let shares = Tenant::all().map(|tenant| self.shares.of_tenant(tenant));
+                shares.max_by_key(|(_, count)| *count)?.0
+            };
+            // If this machine began all flows, the tenant that has most gives way.
+            if let Some(slot) = self.shares.heaviest().or_else(of_tenant) {
                 self.counts.pushed_out += 1;
                 self.remove(slot);
             }

@@ -9,14 +9,15 @@
 
 use super::rule::{PortRange, Prefix, Rule};
 use super::tuple::{Tuple, bits};
-use crate::base::tenant::Tenant;
-use crate::limits::{FIREWALL_RULES_MAX, TENANTS_MAX};
+use crate::limits::FIREWALL_RULES_MAX;
 use crate::net::packet::Direction;
 use alloc::vec::Vec;
 use core::net::IpAddr;
 
 /// Interfaces are told apart by their number's lowest bits.
 const INTERFACES: usize = 16;
+/// So are tenants.
+const TENANTS: usize = 8;
 const PROTOCOLS: usize = 256;
 
 /// Rules by their place, a bit each.
@@ -25,7 +26,7 @@ struct Set([u64; FIREWALL_RULES_MAX / 64]);
 
 pub struct Search {
     directions: [Set; 2],
-    tenants: [Set; TENANTS_MAX],
+    tenants: [Set; TENANTS],
     interfaces: [Set; INTERFACES],
     /// `PROTOCOLS` of them.
     protocols: Vec<Set>,
@@ -46,7 +47,7 @@ impl Search {
     pub fn new() -> Self {
         Self {
             directions: [Set::EMPTY; 2],
-            tenants: [Set::EMPTY; TENANTS_MAX],
+            tenants: [Set::EMPTY; TENANTS],
             interfaces: [Set::EMPTY; INTERFACES],
             protocols: (0..PROTOCOLS).map(|_| Set::EMPTY).collect(),
             sources: Ranges::new(),
@@ -61,7 +62,9 @@ impl Search {
         let place = |direction| direction as usize;
         let directions = rules.clone().map(|rule| rule.direction.map(place));
         fill(&mut self.directions, directions);
-        let tenants = rules.clone().map(|rule| rule.tenant.map(Tenant::index));
+        let tenants = rules
+            .clone()
+            .map(|rule| rule.tenant.map(|tenant| tenant.index() % TENANTS));
         fill(&mut self.tenants, tenants);
         let interfaces = rules
             .clone()
@@ -88,7 +91,7 @@ impl Search {
             Direction::In => self.directions[Direction::In as usize],
             Direction::Out => self.directions[Direction::Out as usize],
         };
-        set.keep(&self.tenants[tuple.tenant.index()]);
+        set.keep(&self.tenants[tuple.tenant.index() % TENANTS]);
         set.keep(&self.interfaces[tuple.interface % INTERFACES]);
         set.keep(&self.protocols[usize::from(tuple.protocol)]);
         // Most packets without a matching rule are known by now.

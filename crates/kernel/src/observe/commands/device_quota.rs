@@ -35,7 +35,7 @@ const NONE: &str = "none";
 fn show(call: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
     let wanted = call.tenant(0);
     let handlers = &around.handlers;
-    let tenants = || Tenant::all().filter(|tenant| is_wanted(wanted, *tenant));
+    let tenants = || shown(handlers, wanted);
     let columns = columns![tenant quota limit used high_water unit denied];
     let mut table = report.table("quotas", columns);
     for tenant in tenants() {
@@ -61,13 +61,16 @@ fn show(call: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Fai
     Ok(())
 }
 
-fn is_wanted(wanted: Option<Tenant>, tenant: Tenant) -> bool {
-    wanted.is_none_or(|wanted| wanted == tenant)
+fn shown(handlers: &DeviceHandlers, wanted: Option<Tenant>) -> impl Iterator<Item = Tenant> {
+    handlers
+        .tenants()
+        .filter(move |_| wanted.is_none())
+        .chain(wanted)
 }
 
 fn report_inputs(handlers: &DeviceHandlers, wanted: Option<Tenant>, report: &mut Report) {
     let mut table = report.table("input events", &["tenant", "key", "mouse", "touch"]);
-    for tenant in Tenant::all().filter(|tenant| is_wanted(wanted, *tenant)) {
+    for tenant in shown(handlers, wanted) {
         let [key, mouse, touch] = InputKind::ALL.map(|kind| handlers.inputs(tenant, kind));
         table.row(cells! { tenant.index(), key, mouse, touch });
     }

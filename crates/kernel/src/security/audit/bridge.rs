@@ -2,28 +2,25 @@
 //!
 //! The handlers count repeated denials up in one record. The trail copies such a record
 //! when it appears, and adds one more entry for the repeats once the record is closed.
-//! Limits: one growing record for each tenant and quota or capability.
+//! Limits: as many growing records as the handlers keep.
 //! Invariant: entries and growing records together account for every denial.
 
 use super::AuditTrail;
 use super::event::Event;
 use super::words::{Kind, Level, Outcome, Verb};
-use crate::base::capability::Capability;
 use crate::base::fixed::Vec;
 use crate::base::subject::Subject;
 use crate::base::time::Instant;
+use crate::drivers::handlers::Measure;
 use crate::drivers::handlers::{AuditEvent, AuditRecord, DENIALS_MERGED_WITHIN, DeviceHandlers};
-use crate::drivers::handlers::{Measure, Resource};
-use crate::limits::TENANTS_MAX;
+use crate::limits::DEVICE_AUDIT_MAX;
 use core::fmt;
-
-const GROWING_MAX: usize = TENANTS_MAX * (Resource::ALL.len() + 2 * Capability::ALL.len());
 
 /// How far the records of the device handlers have been copied.
 #[derive(Default)]
 pub struct DeviceCursor {
     next: u64,
-    growing: Vec<Growing, GROWING_MAX>,
+    growing: Vec<Growing, DEVICE_AUDIT_MAX>,
     /// Records that were overwritten before they were copied.
     missed: u64,
 }
@@ -164,9 +161,8 @@ impl DeviceCursor {
             until: record.at + DENIALS_MERGED_WITHIN,
             copied: times(record),
         };
-        // A new record for the same tenant and quota only begins when the old one is closed, so
-        // there is room. Without room the repeats would be missing in `denials_growing`, which
-        // compliance notices.
+        // Without room the handlers have overwritten records, too. The repeats are then missing
+        // in `denials_growing`, which compliance notices.
         let _ = self.growing.push(growing);
     }
 

@@ -7,7 +7,7 @@ use crate::base::capability::{
 use crate::base::fixed::Text;
 use crate::base::report::Report;
 use crate::base::report::Value;
-use crate::base::subject::Subject;
+use crate::security::Security;
 use crate::security::policy::Policy;
 use crate::subsystem::*;
 
@@ -90,7 +90,7 @@ fn list(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failur
         .count("changes_refused", grants.refused());
     let columns = &["subject", "standing", "for_a_time", "policy"];
     let mut table = report.table("subjects", columns);
-    for subject in Subject::all() {
+    for &subject in grants.subjects() {
         let own = rights().filter(|right| right.to == subject);
         let for_a_time = own.fold(CapabilitySet::NONE, |all, right| all | right.capabilities);
         // For ADMIN the policy is checked for each command, not as a mask.
@@ -210,6 +210,8 @@ fn apply(call: &Call<'_>, around: &mut Around, change: &Change) -> Result<Then, 
         .grants_mut()
         .apply(now, call.subject, change);
     changed.map_err(GrantError::reason)?;
+    // The policy must bind a tenant from its first right on.
+    around.with(|security: &mut Security, around| security.enforce(&mut around.handlers));
     Ok(Then::Done)
 }
 
@@ -270,7 +272,7 @@ fn audit(call: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Fa
         });
     }
     let mut table = report.table("fast checks passed", &["subject", "capability", "times"]);
-    for subject in Subject::all() {
+    for &subject in grants.subjects() {
         for capability in Capability::ALL {
             let times = grants.passes(subject, capability);
             if times > 0 {

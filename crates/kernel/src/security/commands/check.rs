@@ -39,7 +39,7 @@ fn check(call: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Fa
         return Ok(());
     };
     let explanation = policy.explain(id, verb, &object);
-    let (Some(explanation), Some(context)) = (explanation, policy.context(id)) else {
+    let (Some(explanation), Some(context)) = (explanation, &policy.resolve(id)) else {
         return Ok(());
     };
     let access = CheckedAccess {

@@ -5,16 +5,17 @@ use super::object::Name;
 use crate::base::capability::CapabilitySet;
 use crate::limits::POLICY_NAME_MAX;
 
-/// The index of a context in the table.
+/// The index of a context in the table; beyond it are those of the further tenants.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub struct ContextId(u8);
+pub struct ContextId(u16);
 
-const _: () = assert!(crate::limits::POLICY_CONTEXTS_MAX <= 1 << u8::BITS);
+const _: () =
+    assert!(crate::limits::POLICY_CONTEXTS_MAX + crate::limits::TENANTS_MAX <= 1 << u16::BITS);
 
 impl ContextId {
     /// The caller guarantees that the index is valid.
     pub(super) const fn at(place: usize) -> Self {
-        Self(place as u8)
+        Self(place as u16)
     }
 
     pub const fn index(self) -> usize {

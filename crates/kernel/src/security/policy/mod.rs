@@ -51,6 +51,7 @@ use crate::limits::{
     POLICY_CONTEXTS_MAX, POLICY_LABELS_MAX, POLICY_NAME_MAX, POLICY_RULES_MAX,
     POLICY_TRANSITIONS_MAX, SUBJECTS_MAX,
 };
+use alloc::borrow::Cow;
 use alloc::vec::Vec;
 use contexts::Contexts;
 use label::Labels;
@@ -182,7 +183,7 @@ impl Policy {
 
     /// Like `check`, for a context.
     pub fn check_in(&self, id: ContextId, verb: Verb, object: &Object<'_>) -> Decision {
-        let Some(context) = self.contexts.get(id) else {
+        let Some(context) = &self.resolve(id) else {
             return Decision::deny(Reason::Default, None);
         };
         let label = self.labels.of(object);
@@ -223,13 +224,18 @@ impl Policy {
 
     fn first_rule(&self, id: ContextId, verb: Verb, object: &Object<'_>) -> Option<usize> {
         let mut candidates = self.search.candidates(id, verb, object);
-        candidates.find(|place| self.rules[*place].rule.object.matches(object))
+        let further = shipped::further_context(id);
+        candidates.find(|place| {
+            let rule = &self.rules[*place].rule;
+            rule.object.matches(object)
+                && further.as_ref().is_none_or(|it| rule.subject.matches(it))
+        })
     }
 
     /// The result of every stage and the decision of `check_in`; `None` for a context that no
     /// longer exists.
     pub fn explain(&self, id: ContextId, verb: Verb, object: &Object<'_>) -> Option<Explanation> {
-        let context = self.contexts.get(id)?;
+        let context = &self.resolve(id)?;
         let label = self.labels.of(object);
         let party = stages::party(context, &label);
         let needs = stages::needed(verb, object);
@@ -285,6 +291,12 @@ impl Policy {
 
     pub fn context(&self, id: ContextId) -> Option<&Context> {
         self.contexts.get(id)
+    }
+
+    /// Like `context`, but also for the tenants that are not in the table.
+    pub fn resolve(&self, id: ContextId) -> Option<Cow<'_, Context>> {
+        let listed = self.contexts.get(id).map(Cow::Borrowed);
+        listed.or_else(|| shipped::further_context(id).map(Cow::Owned))
     }
 
     pub fn find_context(&self, name: &str) -> Option<ContextId> {

@@ -114,7 +114,11 @@ impl Search {
     ) -> impl Iterator<Item = usize> {
         let mut rules = self.named(object.name);
         let by_operation = &self.by_operation[verb.index()][object.class.index()];
-        let by_context = self.by_context.get(context.index()).unwrap_or(&NONE);
+        // For a context that is not in the table, the caller compares the subjects.
+        let by_context = self
+            .by_context
+            .get(context.index())
+            .unwrap_or(&[u64::MAX; WORDS]);
         for (word, rules) in rules.iter_mut().enumerate() {
             *rules &= by_operation[word] & by_context[word];
         }

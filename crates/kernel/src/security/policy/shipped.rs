@@ -9,7 +9,8 @@ use super::level::Level;
 use super::object::{Class, Name, ObjectName};
 use crate::base::capability::{Capability, CapabilitySet};
 use crate::base::subject::Subject;
-use crate::limits::TENANTS_MAX;
+use crate::base::tenant::Tenant;
+use crate::limits::POLICY_CONTEXTS_MAX;
 
 /// In the order of the table; the contexts of the tenants follow.
 pub const CONTEXT_NAMES: [&str; 5] = ["kernel", "operator", "api", "visitor", "load"];
@@ -20,7 +21,7 @@ const VISITOR: ContextId = ContextId::at(3);
 pub const LOAD: ContextId = ContextId::at(4);
 const TENANT_1: usize = CONTEXT_NAMES.len();
 /// The number of built-in contexts; they cannot be removed.
-pub const CONTEXTS: usize = CONTEXT_NAMES.len() + TENANTS_MAX - 1;
+pub const CONTEXTS: usize = CONTEXT_NAMES.len() + Tenant::STANDARD - 1;
 
 /// The object that is executed when a load starts.
 pub const LOAD_PROGRAM: &str = "load";
@@ -44,7 +45,8 @@ pub const fn home(subject: Subject) -> ContextId {
     match subject {
         Subject::Tenant(tenant) => match tenant.index() {
             0 => KERNEL,
-            number => ContextId::at(TENANT_1 + number - 1),
+            number @ 1..Tenant::STANDARD => ContextId::at(TENANT_1 + number - 1),
+            number => ContextId::at(POLICY_CONTEXTS_MAX + number),
         },
         Subject::Console(_) => OPERATOR,
         Subject::Api => API,
@@ -74,12 +76,23 @@ pub fn contexts() -> impl Iterator<Item = Context> {
         of(visitor, Level::Internal, 65_534, CapabilitySet::NONE, false),
         of(load, Level::Private, 900, DEVICES, false),
     ];
-    let tenants = (1..TENANTS_MAX as u32).map(move |number| {
-        let tenant = of("", Level::Private, 1_000 + number, DEVICES, false);
-        let name = Name::format(format_args!("tenant-{number}"));
-        Context { name, ..tenant }
-    });
-    fixed.into_iter().chain(tenants)
+    fixed.into_iter().chain((1..Tenant::STANDARD).map(tenant))
+}
+
+fn tenant(number: usize) -> Context {
+    let id = 1_000 + number as u32;
+    Context {
+        name: Name::format(format_args!("tenant-{number}")),
+        level: Level::Private,
+        owner: Owner { uid: id, gid: id },
+        capabilities: CapabilityBits::of(DEVICES),
+        is_trusted: false,
+    }
+}
+
+/// The context of a tenant that is not in the table: it follows from the tenant's number.
+pub fn further_context(id: ContextId) -> Option<Context> {
+    id.index().checked_sub(POLICY_CONTEXTS_MAX).map(tenant)
 }
 
 /// The program of the loads; everyone may execute it whom a rule allows.

@@ -71,7 +71,7 @@ impl Policy {
 
     fn mask(&self, subject: Subject, wanted: fn(Effect) -> bool) -> CapabilitySet {
         let id = self.context_of(subject);
-        let Some(context) = self.contexts.get(id) else {
+        let Some(context) = &self.resolve(id) else {
             return CapabilitySet::NONE;
         };
         let is_allowed = |capability| {

@@ -7,9 +7,10 @@ use crate::base::disk::{DiskFacts, Disks, SECTOR_BYTES};
 use crate::base::fixed::Text;
 use crate::base::measurement::{Value, Visit, hand_out};
 use crate::base::metric::Usage;
+use crate::base::sparse::Sparse;
 use crate::base::tenant::Tenant;
 use crate::base::time::Instant;
-use crate::limits::{DISKS_MAX, TENANTS_MAX};
+use crate::limits::DISKS_MAX;
 use alloc::boxed::Box;
 
 /// The default: the only one that considers both priorities and deadlines.
@@ -41,7 +42,7 @@ pub struct Queues {
     facts: [Option<DiskFacts>; DISKS_MAX],
     policies: [Policy; DISKS_MAX],
     /// Bytes a second that a tenant has of each disk.
-    limits: [Option<u64>; TENANTS_MAX],
+    limits: Sparse<Option<u64>>,
 }
 
 impl Default for Queues {
@@ -50,7 +51,7 @@ impl Default for Queues {
             queues: Default::default(),
             facts: [None; DISKS_MAX],
             policies: [USUAL; DISKS_MAX],
-            limits: [None; TENANTS_MAX],
+            limits: Sparse::default(),
         }
     }
 }

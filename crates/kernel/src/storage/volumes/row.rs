@@ -217,11 +217,13 @@ impl Record {
                 disks.try_for_each(|disk| put(&disk.to_le_bytes()))
             }
             Row::Volume(slot, volume) => {
-                let tenant = volume.tenant.map_or(0, |tenant| tenant.index() as u8 + 1);
+                let tenant = volume.tenant.map_or(0, |tenant| tenant.index() + 1);
+                // The ninth bit of the tenant is beside the flag.
+                let flags = u8::from(volume.is_damaged) | ((tenant >> 8) as u8) << 1;
                 put(&[1, *slot as u8])?;
                 put(&volume.id.to_le_bytes())?;
                 put_name(&mut put, &volume.name)?;
-                put(&[volume.kind.code(), tenant, u8::from(volume.is_damaged)])?;
+                put(&[volume.kind.code(), tenant as u8, flags])?;
                 put(&volume.blocks.to_le_bytes())?;
                 put_tree(&mut put, &volume.tree)?;
                 put(&volume.newest.to_le_bytes())?;
@@ -344,13 +346,6 @@ impl Reader<'_> {
         wanted(tree, !root.is_none() || tree == Tree::default())
     }
 
-    fn tenant(&mut self) -> Result<Option<Tenant>, RowError> {
-        match usize::from(self.u8()?) {
-            0 => Ok(None),
-            more => Tenant::new(more - 1).map(Some).ok_or(RowError::Value),
-        }
-    }
-
     fn limit(&mut self) -> Result<Option<u64>, RowError> {
         Ok(Some(self.u64()?).filter(|limit| *limit > 0))
     }
@@ -392,12 +387,16 @@ impl Reader<'_> {
     }
 
     fn volume(&mut self) -> Result<VolumeRow, RowError> {
+        let (id, name, kind) = (self.id()?, self.name()?, self.kind()?);
+        let (low, flags) = (usize::from(self.u8()?), usize::from(self.u8()?));
+        let tenant = (flags >> 1 << 8 | low).checked_sub(1);
+        let tenant = tenant.map(|number| Tenant::new(number).ok_or(RowError::Value));
         Ok(VolumeRow {
-            id: self.id()?,
-            name: self.name()?,
-            kind: self.kind()?,
-            tenant: self.tenant()?,
-            is_damaged: self.u8()? != 0,
+            id,
+            name,
+            kind,
+            tenant: tenant.transpose()?,
+            is_damaged: flags & 1 != 0,
             blocks: self.blocks()?,
             tree: self.tree()?,
             newest: self.u32()?,

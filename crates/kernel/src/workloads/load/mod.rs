@@ -21,9 +21,10 @@ use crate::base::metric::Usage;
 use crate::base::tenant::Tenant;
 use crate::base::time::{Duration, Instant};
 use crate::drivers::handlers::DeviceHandlers;
-use crate::limits::{LOAD_BUFFERS_MAX, LOAD_OPERATIONS_A_STEP, TENANTS_MAX};
+use crate::limits::{LOAD_BUFFERS_MAX, LOAD_OPERATIONS_A_STEP};
 use crate::net::outlet::Outlet;
 use crate::storage::io::{IoDone, Submit};
+use alloc::collections::BTreeMap;
 use run::Run;
 
 /// How often loads check whether operations are due.
@@ -31,7 +32,7 @@ const CADENCE: Duration = Duration::from_millis(1);
 
 #[derive(Default)]
 pub struct Loads {
-    runs: [Option<Run>; TENANTS_MAX],
+    runs: BTreeMap<Tenant, Run>,
     /// Buffers that are not in use by a disk.
     buffers: Vec<Buffer, LOAD_BUFFERS_MAX>,
     buffers_total: usize,
@@ -68,13 +69,13 @@ impl Loads {
         if self.is_busy(order.tenant) {
             return Err(Self::RUNS);
         }
-        self.runs[order.tenant.index()] = Some(Run::new(now, order));
+        self.runs.insert(order.tenant, Run::new(now, order));
         Ok(())
     }
 
     /// Stops the load of a tenant.
     pub fn stop(&mut self, tenant: Tenant) -> Result<(), &'static str> {
-        match &mut self.runs[tenant.index()] {
+        match self.runs.get_mut(&tenant) {
             Some(run) if run.is_running() => {
                 run.stop();
                 Ok(())
@@ -85,21 +86,21 @@ impl Loads {
 
     /// Has no tenant had a load since boot?
     pub fn is_unused(&self) -> bool {
-        self.runs.iter().all(Option::is_none)
+        self.runs.is_empty()
     }
 
     /// Is a load of the tenant running, or are disk reads pending?
     pub fn is_busy(&self, tenant: Tenant) -> bool {
-        self.runs[tenant.index()].as_ref().is_some_and(Run::is_busy)
+        self.runs.get(&tenant).is_some_and(Run::is_busy)
     }
 
     /// Issues all operations that are due, except disk reads; tenants take turns.
     pub fn step(&mut self, now: Instant, outlet: &mut Outlet<'_>) {
-        for run in self.runs.iter_mut().flatten() {
+        for run in self.runs.values_mut() {
             run.maybe_end(now, outlet);
         }
         for _ in 0..LOAD_OPERATIONS_A_STEP {
-            let runs = self.runs.iter_mut().flatten();
+            let runs = self.runs.values_mut();
             let due = runs.filter(|run| !run.is_of_disk());
             let due = due.filter(|run| run.is_running());
             let mut is_any = false;
@@ -115,7 +116,7 @@ impl Loads {
     /// Like `step`, for disk reads.
     pub fn step_disks(&mut self, now: Instant, handlers: &mut DeviceHandlers, io: &mut dyn Submit) {
         for _ in 0..LOAD_OPERATIONS_A_STEP {
-            let runs = self.runs.iter_mut().flatten();
+            let runs = self.runs.values_mut();
             let mut is_any = false;
             for run in runs.filter(|run| run.is_of_disk() && run.is_running()) {
                 let has_buffer = !self.buffers.is_empty();
@@ -132,7 +133,7 @@ impl Loads {
     /// Handles the completion of a disk read.
     pub fn on_done(&mut self, done: IoDone, handlers: &mut DeviceHandlers) {
         let tenant = Tenant::new(done.request.tag.number as usize);
-        if let Some(run) = tenant.and_then(|tenant| self.runs[tenant.index()].as_mut()) {
+        if let Some(run) = tenant.and_then(|tenant| self.runs.get_mut(&tenant)) {
             run.on_read(&done, handlers);
         }
         if let Some(buffer) = done.request.data {
@@ -145,13 +146,13 @@ impl Loads {
     }
 
     pub fn next_deadline(&self, now: Instant) -> Option<Instant> {
-        let is_any = self.runs.iter().flatten().any(Run::is_running);
+        let is_any = self.runs.values().any(Run::is_running);
         is_any.then(|| now + CADENCE)
     }
 
     /// The latest load of each tenant.
     pub fn view(&self, now: Instant) -> impl Iterator<Item = LoadView> {
-        self.runs.iter().flatten().map(move |run| run.view(now))
+        self.runs.values().map(move |run| run.view(now))
     }
 
     pub fn usage(&self) -> Usage {

@@ -3,7 +3,6 @@
 use super::{Loads, READ_BYTES};
 use crate::base::metric::Usage;
 use crate::base::subject::Subject;
-use crate::base::tenant::Tenant;
 use crate::base::time::Instant;
 use crate::limits::LOAD_BUFFERS_MAX;
 use crate::net::network::Network;
@@ -45,7 +44,12 @@ impl Subsystem for Loads {
         });
         // Tenants whose loads have ended are in their own contexts again.
         let policy = &mut around.get_mut::<Security>().policy;
-        for tenant in Tenant::all().filter(|tenant| !self.is_busy(*tenant)) {
+        for tenant in self
+            .runs
+            .keys()
+            .copied()
+            .filter(|tenant| !self.is_busy(*tenant))
+        {
             policy.leave(Subject::Tenant(tenant));
         }
     }

@@ -66,8 +66,13 @@ impl Lab {
     }
 
     fn subject(&mut self) -> Subject {
-        let place = self.prng.below(Subject::all().count() as u64) as usize;
-        Subject::all().nth(place).unwrap()
+        // Few, so that they meet: the kernel, the last tenants, and all that are not tenants.
+        match self.prng.below(14) as usize {
+            0 => Subject::KERNEL,
+            place => Subject::all()
+                .nth(crate::limits::TENANTS_MAX - 8 + place)
+                .unwrap(),
+        }
     }
 
     fn capability(&mut self) -> Capability {

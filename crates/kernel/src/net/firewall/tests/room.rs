@@ -188,3 +188,24 @@ fn a_person_can_end_the_flows_of_an_address_or_a_network() {
     assert_eq!(left_after("198.51.0.0/30"), 10);
     assert!(Remote::parse("any").is_err() && Remote::parse("[fd00::1]:80").is_ok());
 }
+
+#[test]
+fn when_tenants_fill_the_table_those_with_most_flows_give_way() {
+    let mut firewall = firewall(1);
+    for tenant in Tenant::all() {
+        for number in 0..if tenant == Tenant::KERNEL { 2 } else { 128 } {
+            let question = with_remote(udp(Out, 53, 40_000), number);
+            assert!(passes(
+                &mut firewall,
+                at(0),
+                &PacketFacts { tenant, ..question }
+            ));
+        }
+    }
+    let flows = firewall.flows();
+    assert_eq!(flows.used(), flows.capacity());
+    let own = flows
+        .iter()
+        .filter(|(_, it)| it.key.tenant == Tenant::KERNEL);
+    assert_eq!(own.count(), 2);
+}

@@ -117,7 +117,10 @@ fn what_is_wrong_is_said_with_its_word_and_a_way_out() {
             "\"port\" is given twice; it is the destination's port, source-port is the sender's",
         ),
         ("deny to any port", "missing port number"),
-        ("deny tcp tenant 8", "invalid tenant \"8\"; use 0 to 7"),
+        (
+            "deny tcp tenant 256",
+            "invalid tenant \"256\"; use 0 to 255",
+        ),
         ("deny tcp at 0", "invalid rule number \"0\"; use 1 to 256"),
         ("deny icmp port 1", "only tcp and udp have ports"),
         (

@@ -16,7 +16,7 @@ fn check(policy: &Policy, who: &str, verb: Verb, name: &str) -> Decision {
 fn every_subject_is_in_the_context_of_its_name() {
     let policy = Policy::default();
     for subject in Subject::all() {
-        let context = policy.context(policy.context_of(subject)).unwrap();
+        let context = policy.resolve(policy.context_of(subject)).unwrap();
         let expected = match subject {
             Subject::Console(_) => "operator".to_string(),
             subject => subject.to_string(),
@@ -25,7 +25,7 @@ fn every_subject_is_in_the_context_of_its_name() {
     }
     for number in 1..TENANTS_MAX {
         let id = policy.context_of(Subject::Tenant(Tenant::new(number).unwrap()));
-        let context = policy.context(id).unwrap();
+        let context = policy.resolve(id).unwrap();
         assert_eq!(context.level, Level::Private);
         assert_eq!(context.owner.uid as usize, 1_000 + number);
     }
@@ -61,7 +61,7 @@ fn a_visitor_may_look_at_commands_and_nothing_else() {
 #[test]
 fn a_tenant_may_use_devices_and_run_loads_and_nothing_else() {
     let policy = Policy::default();
-    for who in ["tenant-1", "tenant-7"] {
+    for who in ["tenant-1", "tenant-7", "tenant-8", "tenant-255"] {
         for device in ["network", "disk", "gpu", "input", "console"] {
             for verb in Verb::ALL {
                 let decision = policy.check(subject(who), verb, &Object::device(device));

@@ -1,17 +1,18 @@
 //! Bandwidth limits of tenants on one disk.
 
 use crate::base::disk::SECTOR_BYTES;
+use crate::base::sparse::Sparse;
 use crate::base::tenant::Tenant;
 use crate::base::time::{Duration, Instant};
 use crate::base::token_bucket::TokenBucket;
-use crate::limits::{IO_MERGED_BYTES_MAX, TENANTS_MAX};
+use crate::limits::IO_MERGED_BYTES_MAX;
 use crate::storage::io::IoRequest;
 
 #[derive(Default)]
 pub struct TenantLimits {
-    buckets: [Option<TokenBucket>; TENANTS_MAX],
+    buckets: Sparse<Option<TokenBucket>>,
     /// Requests of each that are held back: those behind them wait, too.
-    held_back: [usize; TENANTS_MAX],
+    held_back: Sparse<usize>,
     due_at: Option<Instant>,
 }
 
@@ -39,6 +40,10 @@ impl TenantLimits {
         false
     }
 
+    pub fn holds_back(&self, tenant: Tenant) -> bool {
+        self.held_back[tenant.index()] > 0
+    }
+
     /// The same for one that is held back.
     pub fn may_pass_held(&mut self, now: Instant, request: &IoRequest) -> bool {
         match self.take(now, request) {
@@ -57,7 +62,7 @@ impl TenantLimits {
     }
 
     /// One that was held back is no longer.
-    pub const fn forget(&mut self, tenant: Tenant) {
+    pub fn forget(&mut self, tenant: Tenant) {
         self.held_back[tenant.index()] -= 1;
     }
 

@@ -315,7 +315,9 @@ impl BlockQueue {
             return;
         }
         for tenant in Tenant::all() {
-            while let Some(slot) = self.next_of(now, tenant) {
+            while self.limits.holds_back(tenant)
+                && let Some(slot) = self.next_of(now, tenant)
+            {
                 if let Some(held) = self.slots.get_mut(slot) {
                     held.waits_since = now;
                 }

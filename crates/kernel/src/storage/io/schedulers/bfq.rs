@@ -6,13 +6,12 @@
 //! shared disk the one goes whose turn would end first there (eligible, earliest finish).
 //! Classes go strictly in their order, but for what would starve.
 
-use super::share::{ASKERS, Asker, Askers, CLASSES};
+use super::share::{Asker, Askers, CLASSES};
 use super::{DiskNow, Finished, Scheduler, SlotIndex, Waiting};
 use crate::base::disk::SECTOR_BYTES;
+use crate::base::sparse::Sparse;
 use crate::base::time::{Duration, Instant};
 use crate::limits::IO_MERGED_BYTES_MAX;
-use alloc::boxed::Box;
-use alloc::vec;
 
 /// Sectors of a budget: 256 KiB, and up to 8 MiB for who goes through the disk. Longer
 /// turns of others would save no seeks.
@@ -28,7 +27,7 @@ const UNIT: u64 = 1 << 12;
 
 pub struct Bfq {
     askers: Askers,
-    entities: Box<[Entity]>,
+    entities: Sparse<Entity>,
     /// Of each class.
     virtual_time: [u64; CLASSES],
     turn: Option<Turn>,
@@ -59,7 +58,7 @@ impl Default for Bfq {
         };
         Self {
             askers: Askers::default(),
-            entities: vec![entity; ASKERS].into(),
+            entities: Sparse::new(entity),
             virtual_time: [0; CLASSES],
             turn: None,
             idle_until: None,

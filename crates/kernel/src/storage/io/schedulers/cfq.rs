@@ -7,9 +7,8 @@
 
 use super::share::{ASKERS, Asker, Askers, CLASSES};
 use super::{DiskNow, Finished, Scheduler, SlotIndex, Waiting};
+use crate::base::sparse::Sparse;
 use crate::base::time::{Duration, Instant};
-use alloc::boxed::Box;
-use alloc::vec;
 
 /// For one unit of weight: 100 ms at the usual priority, as in Linux.
 const SLICE: Duration = Duration::from_millis(25);
@@ -20,7 +19,7 @@ pub struct Cfq {
     /// Who had the last turn of each class.
     last: [Option<Asker>; CLASSES],
     /// What each has beyond its next slice, in nanoseconds; below 0 what it overran.
-    credit: Box<[i64]>,
+    credit: Sparse<i64>,
     /// Until when the disk is kept for whose turn it is.
     idle_until: Option<Instant>,
 }
@@ -38,7 +37,7 @@ impl Default for Cfq {
             askers: Askers::default(),
             turn: None,
             last: [None; CLASSES],
-            credit: vec![0; ASKERS].into(),
+            credit: Sparse::new(0),
             idle_until: None,
         }
     }

@@ -8,12 +8,11 @@ use super::rescue::Rescue;
 use super::sorted::Sorted;
 use super::table::Table;
 use super::{DiskNow, Finished, SlotIndex, Waiting};
+use crate::base::sparse::Sparse;
 use crate::base::tenant::Tenant;
 use crate::base::time::Instant;
 use crate::limits::TENANTS_MAX;
 use crate::storage::io::Priority;
-use alloc::boxed::Box;
-use alloc::vec;
 
 /// Urgent, real time, best effort, idle.
 pub(super) const CLASSES: usize = 4;
@@ -30,19 +29,24 @@ impl Asker {
         Self((priority.index() * TENANTS_MAX + tenant.index()) as u16)
     }
 
+    /// Its place in tables: tenant by tenant, so that they are short while few are in use.
     pub const fn index(self) -> usize {
-        self.0 as usize
+        self.0 as usize % TENANTS_MAX * Priority::COUNT + self.step()
+    }
+
+    const fn step(self) -> usize {
+        self.0 as usize / TENANTS_MAX
     }
 
     pub const fn weight(self) -> u64 {
-        match Priority::new(self.index() / TENANTS_MAX) {
+        match Priority::new(self.step()) {
             Some(priority) => priority.weight() as u64,
             None => 1,
         }
     }
 
     pub const fn class(self) -> u16 {
-        match self.index() / TENANTS_MAX {
+        match self.step() {
             0 => 0,
             1..=8 => 1,
             9..=16 => 2,
@@ -51,22 +55,12 @@ impl Asker {
     }
 }
 
+#[derive(Default)]
 pub(super) struct Askers {
     table: Table,
     by_sector: Sorted,
     rescue: Rescue,
-    patterns: Box<[Pattern]>,
-}
-
-impl Default for Askers {
-    fn default() -> Self {
-        Self {
-            table: Table::default(),
-            by_sector: Sorted::default(),
-            rescue: Rescue::default(),
-            patterns: vec![Pattern::default(); ASKERS].into(),
-        }
-    }
+    patterns: Sparse<Pattern>,
 }
 
 impl Askers {
@@ -161,7 +155,10 @@ impl Askers {
     /// sent was counted wrong.
     pub fn heal(&mut self, disk: DiskNow) {
         if disk.in_flight == 0 {
-            self.patterns.iter_mut().for_each(|it| it.in_flight = 0);
+            self.patterns
+                .entries_mut()
+                .iter_mut()
+                .for_each(|it| it.in_flight = 0);
         }
     }
 

@@ -1,0 +1,82 @@
+//! A table whose entries take memory only once they are changed.
+
+use alloc::vec::Vec;
+use core::ops::{Index, IndexMut};
+
+/// An entry that was never changed reads as the blank one. Indexes are below 65,535.
+#[derive(Default)]
+pub struct Sparse<T> {
+    /// For each index, where its entry is in `entries`.
+    slots: Vec<u16>,
+    entries: Vec<T>,
+    blank: T,
+}
+
+const ABSENT: u16 = u16::MAX;
+
+impl<T> Sparse<T> {
+    pub const fn new(blank: T) -> Self {
+        Self {
+            slots: Vec::new(),
+            entries: Vec::new(),
+            blank,
+        }
+    }
+
+    /// The entry, if it was ever changed.
+    pub fn get(&self, index: usize) -> Option<&T> {
+        self.entries.get(usize::from(*self.slots.get(index)?))
+    }
+
+    /// The entries that were changed, in the order of their first change.
+    pub fn entries(&self) -> &[T] {
+        &self.entries
+    }
+
+    pub fn entries_mut(&mut self) -> &mut [T] {
+        &mut self.entries
+    }
+}
+
+impl<T: Clone> Sparse<T> {
+    #[cold]
+    fn add(&mut self, index: usize) -> u16 {
+        self.slots.resize(self.slots.len().max(index + 1), ABSENT);
+        self.slots[index] = self.entries.len() as u16;
+        self.entries.push(self.blank.clone());
+        self.slots[index]
+    }
+}
+
+impl<T> Index<usize> for Sparse<T> {
+    type Output = T;
+
+    fn index(&self, index: usize) -> &T {
+        self.get(index).unwrap_or(&self.blank)
+    }
+}
+
+impl<T: Clone> IndexMut<usize> for Sparse<T> {
+    fn index_mut(&mut self, index: usize) -> &mut T {
+        let slot = match self.slots.get(index) {
+            None | Some(&ABSENT) => self.add(index),
+            Some(slot) => *slot,
+        };
+        &mut self.entries[usize::from(slot)]
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_changed_entries_are_stored() {
+        let mut table = Sparse::new(7);
+        table[200] += 1;
+        table[3] += 2;
+        table[200] += 3;
+        assert_eq!([0, 3, 200, 999].map(|index| table[index]), [7, 9, 11, 7]);
+        assert_eq!(table.entries(), [11, 9]);
+    }
+}
