@@ -1,6 +1,7 @@
 //! Compiles a WebAssembly module to the machine code that RayOS runs.
 //!
-//! The same program runs on the host, and as a container in the node. Both write the same bytes.
+//! The same program runs on the host, and as a container in the node. Both write the same bytes: the module's code, the
+//! code of `TRAP`, and the length of that in four bytes.
 
 use anyhow::{Context, bail};
 use std::env;
@@ -17,13 +18,20 @@ const FEATURES: [&str; 5] = [
     "has_popcnt",
 ];
 
+/// `(module (func unreachable))`. The kernel ends a preempted program with this trap, since a program need not have one.
+const TRAP: &[u8] = b"\0asm\x01\0\0\0\x01\x04\x01\x60\0\0\x03\x02\x01\0\x0a\x05\x01\x03\0\0\x0b";
+
 fn main() -> anyhow::Result<()> {
     let files: Vec<_> = env::args_os().skip(1).collect();
     let [module, output] = files.as_slice() else {
         bail!("usage: rayos-compiler MODULE OUTPUT");
     };
     let bytes = fs::read(module).with_context(|| format!("cannot read {}", module.display()))?;
-    let code = engine()?.precompile_module(&bytes)?;
+    let engine = engine()?;
+    let mut code = engine.precompile_module(&bytes)?;
+    let trap = engine.precompile_module(TRAP)?;
+    code.extend(&trap);
+    code.extend((trap.len() as u32).to_le_bytes());
     fs::write(output, code).with_context(|| format!("cannot write {}", output.display()))
 }
 
@@ -32,7 +40,6 @@ fn engine() -> wasmtime::Result<Engine> {
     let mut config = Config::new();
     config
         .target("x86_64-unknown-none")?
-        .epoch_interruption(true)
         .memory_init_cow(false)
         .generate_address_map(false)
         .debug_symbols(false);

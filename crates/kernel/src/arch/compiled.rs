@@ -1,12 +1,13 @@
 //! What compiled programs need of the processor.
 //!
-//! The engine is told of their faults, and gets a word for each thread, and locks.
+//! The engine is told of their faults, and gets a word for each fiber, and locks.
 //!
 //! The functions are those that Wasmtime asks of a platform (`vm/sys/custom/capi.rs` there). They are found by their
 //! names.
 
 use super::traps::TrapFrame;
-use super::{core_local, cpu};
+use super::{core_local, cpu, fiber};
+use core::ops::Range;
 use core::sync::atomic::{AtomicUsize, Ordering::*};
 use spin::Once;
 use x86_64::instructions::interrupts;
@@ -37,10 +38,28 @@ pub(super) fn take_fault(frame: &mut TrapFrame) -> bool {
     frame.rsi = frame.rbp;
     frame.rdx = u64::from(frame.vector == PAGE_FAULT);
     frame.rcx = cpu::fault_address();
-    frame.rip = end_program as *const () as u64;
+    return_into(frame, end_program as *const ());
+    true
+}
+
+/// Ends an interrupted program as if it had called the function at `trap`.
+pub(super) fn force_trap(frame: &mut TrapFrame, trap: &Range<u64>) {
+    (frame.rdi, frame.rsi, frame.rdx) = (trap.start, trap.end, frame.rbp);
+    return_into(frame, end_by_trap as *const ());
+}
+
+fn return_into(frame: &mut TrapFrame, function: *const ()) {
+    frame.rip = function as u64;
     // As a call leaves it.
     frame.rsp = (frame.rsp & !15) - 8;
-    true
+}
+
+/// The engine knows which of the function's few bytes is the trap.
+extern "C" fn end_by_trap(start: usize, end: usize, frame: usize) -> ! {
+    if let Some(handler) = HANDLER.get() {
+        (start..end).for_each(|at| handler(at, frame, false, 0));
+    }
+    panic!("the function at {start:#x} has no trap")
 }
 
 extern "C" fn end_program(at: usize, frame: usize, has_address: bool, address: usize) -> ! {
@@ -58,12 +77,13 @@ extern "C" fn wasmtime_init_traps(handler: Handler) -> i32 {
 
 #[unsafe(no_mangle)]
 extern "C" fn wasmtime_tls_get(_slot: usize) -> *mut u8 {
-    core_local::thread_word() as *mut u8
+    fiber::with_current(|it| it.engine_word.load(Relaxed)).unwrap_or(0) as *mut u8
 }
 
 #[unsafe(no_mangle)]
 extern "C" fn wasmtime_tls_set(_slot: usize, word: *mut u8) {
-    core_local::swap_thread_word(word as usize);
+    // Programs run only in fibers.
+    fiber::with_current(|it| it.engine_word.store(word as usize, Relaxed));
 }
 
 /// A lock for one writer or many readers, held with interrupts off: whoever interrupts its holder could wait for ever.

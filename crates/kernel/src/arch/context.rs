@@ -86,6 +86,27 @@ impl Default for Context {
 /// Switches from `from`, which is running, to `to`; returns when something switches back.
 /// Interrupts must be off.
 pub fn switch(from: &'static Context, to: &'static Context) {
+    // A thread that begins finds zero.
+    let word = core_local::swap_thread_word(0);
+    let runs_programs = from.runs_programs.load(Relaxed);
+    let mut vectors = Saved::empty();
+    if runs_programs {
+        vectors.save();
+        super::fiber::clear_breakpoint();
+    }
+    swap(from, to);
+    core_local::swap_thread_word(word);
+    if runs_programs {
+        // SAFETY: they were saved above.
+        unsafe { vectors.restore() };
+        // This core may be another one, or have missed that a page was unmapped.
+        x86_64::instructions::tlb::flush_all();
+    }
+}
+
+/// Switches only the stack. Both contexts must stay where they are until something switches back.
+#[inline(always)]
+pub(super) fn swap(from: &Context, to: &Context) {
     crate::invariant!(
         !x86_64::instructions::interrupts::are_enabled(),
         "a switch of threads with interrupts on"
@@ -95,13 +116,6 @@ pub fn switch(from: &'static Context, to: &'static Context) {
         .compare_exchange(SAVED, RUNNING, AcqRel, Acquire)
         .is_ok();
     crate::invariant!(is_ours, "a thread was to be resumed that is not saved");
-    // A thread that begins finds zero.
-    let word = core_local::swap_thread_word(0);
-    let runs_programs = from.runs_programs.load(Relaxed);
-    let mut vectors = Saved::empty();
-    if runs_programs {
-        vectors.save();
-    }
     // SAFETY: `to` was saved by `swap_stacks` or laid out by `prepare`, and the
     // exchange above made this core its only user; `from` runs here.
     unsafe {
@@ -111,13 +125,6 @@ pub fn switch(from: &'static Context, to: &'static Context) {
             from.state.as_ptr(),
         )
     };
-    core_local::swap_thread_word(word);
-    if runs_programs {
-        // SAFETY: they were saved above.
-        unsafe { vectors.restore() };
-        // This core may be another one, or have missed that a page was unmapped.
-        x86_64::instructions::tlb::flush_all();
-    }
 }
 
 /// The state of `from` becomes SAVED only when its stack is no longer used.

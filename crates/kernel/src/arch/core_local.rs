@@ -29,6 +29,8 @@ pub struct CoreLocal {
     /// Locks of the engine for programs that this core holds, and whether interrupts were on before the first.
     pub locks: AtomicUsize,
     pub had_interrupts: AtomicBool,
+    /// Is a breakpoint set that preempts a program?
+    pub has_breakpoint: AtomicBool,
 }
 
 impl CoreLocal {
@@ -47,7 +49,12 @@ impl CoreLocal {
             stopped_frame: AtomicU64::new(0),
             locks: AtomicUsize::new(0),
             had_interrupts: AtomicBool::new(false),
+            has_breakpoint: AtomicBool::new(false),
         }
+    }
+
+    pub fn has_thread_word(&self) -> bool {
+        self.thread_word.load(Relaxed) != 0
     }
 }
 
@@ -79,7 +86,7 @@ pub fn thread_word() -> usize {
 }
 
 /// Sets the running thread's own word; answers the old one.
-pub fn swap_thread_word(mut word: usize) -> usize {
+pub(super) fn swap_thread_word(mut word: usize) -> usize {
     // SAFETY: as for `index`; the cell is this core's, and atomic.
     unsafe { asm!("xchg {}, gs:[8]", inout(reg) word, options(nostack, preserves_flags)) };
     word

@@ -2,7 +2,7 @@
 
 use super::gdt::ExceptionStack;
 use super::vectors::has_error_code;
-use super::{compiled, core_local, interrupts};
+use super::{compiled, core_local, fiber, interrupts};
 use core::arch::{asm, naked_asm};
 use core::sync::atomic::Ordering::*;
 use spin::Once;
@@ -120,11 +120,12 @@ extern "C" fn dispatch(frame: &mut TrapFrame) {
             && let Some(hooks) = HOOKS.get()
         {
             (hooks.after_interrupt)(frame);
+            fiber::maybe_preempt(frame);
         }
         return;
     }
     interrupts::count(vector);
-    if resume_announced(frame) || compiled::take_fault(frame) {
+    if resume_announced(frame) || compiled::take_fault(frame) || fiber::take_breakpoint(frame) {
         return;
     }
     match (HOOKS.get(), vector) {

@@ -13,8 +13,7 @@ use crate::base::fixed::Vec;
 use crate::base::sync::IrqLock;
 use alloc::boxed::Box;
 use alloc::string::{String, ToString};
-use core::ops::Range;
-use wasmtime::{Error, LinearMemory, MemoryCreator, MemoryType, StackCreator, StackMemory};
+use wasmtime::{Error, LinearMemory, MemoryCreator, MemoryType};
 
 /// Below a stack, so that nothing else is hit.
 const STACK_GUARD_BYTES: u64 = 64 << 10;
@@ -110,32 +109,20 @@ impl Drop for Lease {
     }
 }
 
+/// An area of its own, with a guard below.
+pub fn stack(bytes: usize) -> Result<Box<dyn AsMut<[u8]> + Send>, MemoryError> {
+    let sizes = (bytes as u64, bytes as u64, STACK_GUARD_BYTES);
+    Ok(Box::new(Lease::new(&STACKS, sizes, false)?))
+}
+
+impl AsMut<[u8]> for Lease {
+    fn as_mut(&mut self) -> &mut [u8] {
+        // SAFETY: these bytes are mapped and writable, and only the lease reaches them.
+        unsafe { core::slice::from_raw_parts_mut(self.0.start as *mut u8, self.0.mapped as usize) }
+    }
+}
+
 pub(super) struct Creator;
-
-// SAFETY: each stack is an area of its own with a guard below, all zeroes if that is asked for.
-unsafe impl StackCreator for Creator {
-    fn new_stack(&self, size: usize, is_cleared: bool) -> Result<Box<dyn StackMemory>, Error> {
-        let sizes = (size as u64, size as u64, STACK_GUARD_BYTES);
-        Ok(Box::new(
-            Lease::new(&STACKS, sizes, is_cleared).map_err(failed)?,
-        ))
-    }
-}
-
-// SAFETY: the range stays mapped until the stack is dropped.
-unsafe impl StackMemory for Lease {
-    fn top(&self) -> *mut u8 {
-        self.range().end as *mut u8
-    }
-
-    fn range(&self) -> Range<usize> {
-        self.0.start as usize..(self.0.start + self.0.mapped) as usize
-    }
-
-    fn guard_range(&self) -> Range<*mut u8> {
-        (self.0.start - self.0.guard) as *mut u8..self.0.start as *mut u8
-    }
-}
 
 // SAFETY: by this file's invariant; the reservation and the guard are those that compiled code relies on.
 unsafe impl MemoryCreator for Creator {

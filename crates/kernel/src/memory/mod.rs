@@ -24,7 +24,7 @@ pub mod heap;
 #[cfg(target_os = "none")]
 pub mod image;
 #[cfg(target_os = "none")]
-mod instances;
+pub mod instances;
 #[cfg(target_os = "none")]
 pub mod layout;
 #[cfg(target_os = "none")]

@@ -10,6 +10,7 @@ use crate::base::digest::{Digest, Hashed};
 use alloc::sync::Arc;
 use core::ptr::null_mut;
 use raw_cpuid::CpuId;
+use spin::Once;
 use wasmtime::{Config, Engine, Error, Module};
 
 /// What a program's own calls may take of its stack; the rest is for the kernel's functions and interrupts.
@@ -19,13 +20,10 @@ const OWN_STACK_PART: usize = 2;
 pub fn engine(stack_bytes: usize) -> Result<Engine, Error> {
     let mut config = Config::new();
     config
-        .epoch_interruption(true)
         .memory_init_cow(false)
         .debug_symbols(false)
         .wasm_backtrace_max_frames(None)
-        .async_stack_size(stack_bytes)
         .max_wasm_stack(stack_bytes / OWN_STACK_PART)
-        .with_host_stack(Arc::new(Creator))
         .with_host_memory(Arc::new(Creator));
     // SAFETY: no function that programs call has a floating point number as argument or result, and the answers about the
     // processor are its own.
@@ -50,12 +48,27 @@ fn has_feature(name: &str) -> Option<bool> {
 }
 
 /// Loads code that has this digest, which must be that of a trusted compiler's output.
-pub fn load(engine: &Engine, code: Hashed<'_>, trusted: &Digest) -> Result<Module, Error> {
+///
+/// The second module is the trap that the compiler appends to every program; it is loaded once.
+pub fn load(
+    engine: &Engine,
+    code: Hashed<'_>,
+    trusted: &Digest,
+) -> Result<(Module, &'static Module), Error> {
+    static TRAP: Once<Module> = Once::new();
     if code.digest() != *trusted {
         return Err(Error::msg("the code is not the one that is trusted"));
     }
+    let parts = code.bytes().split_last_chunk().and_then(|(both, length)| {
+        let length = u32::from_le_bytes(*length) as usize;
+        both.split_at_checked(both.len().checked_sub(length)?)
+            .filter(|_| length > 0)
+    });
+    let (own, trap) = parts
+        .ok_or_else(|| Error::msg("the code is for another version of RayOS; compile it again"))?;
     // SAFETY: a compiler that is trusted has made it, and it has not changed since.
-    unsafe { Module::deserialize(engine, code.bytes()) }
+    let module = |bytes| unsafe { Module::deserialize(engine, bytes) };
+    Ok((module(own)?, TRAP.try_call_once(|| module(trap))?))
 }
 
 const WRITABLE: u32 = 2;

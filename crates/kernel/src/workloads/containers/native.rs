@@ -1,14 +1,16 @@
 //! Runs compiled programs, with Wasmtime, at the speed of the processor.
 //!
-//! A program runs on a stack of its own, so it can stop anywhere. Its slice ends at a loop or call after `slices` says
+//! A program runs in a fiber, so it can stop anywhere. Its slice ends by an interrupt when `slices` says
 //! so, or when a function that it has called has to wait; that one is then asked again.
 
 use super::compiler;
 use super::program::{Code, Running, TABLE_ELEMENTS_MAX, TABLES_MAX, Trouble, Turn, ask, check};
 use super::{sections, slices};
 use crate::arch::core_local;
+use crate::arch::fiber::{self, Fiber, Text};
 use crate::base::digest::{Digest, Hashed, Hex};
 use crate::memory::free_bytes;
+use crate::memory::instances::stack;
 use crate::memory::native::{engine, load};
 use crate::memory::programs::{forget_translations, set_core_index};
 use crate::workloads::wasi::{Arguments, EXIT, Function, IMPORTS, MODULE, Stop, World};
@@ -17,13 +19,12 @@ use alloc::format;
 use alloc::string::ToString;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use core::future::poll_fn;
-use core::pin::Pin;
-use core::task::{Context, Poll, Waker};
+use core::ops::Range;
+use core::task::Poll;
 use spin::{Mutex, Once};
 use wasmtime::{
-    Caller, Engine, Error, FuncType, InstancePre, Linker, Memory, ResourceLimiter, Store, Val,
-    ValType,
+    Caller, Engine, Error, FuncType, InstancePre, Linker, Memory, Module, ResourceLimiter, Store,
+    Val, ValType,
 };
 
 /// Half of it is for the program's own calls.
@@ -42,34 +43,29 @@ static TRUSTED: Once<Vec<Digest>> = Once::new();
 static LINKER: Once<Linker<Inside>> = Once::new();
 static COMPILER_LINKER: Once<Linker<Inside>> = Once::new();
 
-/// Lets the time go on that the slices of programs are measured by.
-pub fn tick() {
-    let linkers = [&LINKER, &COMPILER_LINKER].into_iter();
-    linkers
-        .filter_map(Once::get)
-        .for_each(|linker| linker.engine().increment_epoch());
-}
-
 /// Lets compiled programs with these digests run.
 pub fn trust(digests: &[Digest]) {
     TRUSTED.call_once(|| digests.into());
 }
 
+#[derive(Clone)]
 pub struct Program {
     /// Knows what the program imports.
     ready: InstancePre<Inside>,
+    text: Text,
+    stack_bytes: usize,
     digest: Digest,
     memory_bytes: usize,
 }
 
 struct Instance {
-    ready: InstancePre<Inside>,
+    program: Program,
     memory_bytes_max: usize,
     /// `None` only while it runs.
     world: Option<Box<World>>,
     shared: Arc<Mutex<Shared>>,
     /// The call of its entry; `None` before it has begun, and once it has ended.
-    call: Option<Pin<Box<dyn Future<Output = wasmtime::Result<()>> + Send>>>,
+    call: Option<Fiber>,
     has_begun: bool,
 }
 
@@ -80,6 +76,8 @@ struct Shared {
     world: Option<Box<World>>,
     /// Why it has stopped.
     stop: Option<Stop>,
+    /// Once the call has ended.
+    result: Option<wasmtime::Result<()>>,
     memory_bytes: usize,
 }
 
@@ -101,23 +99,30 @@ impl Program {
     }
 
     fn of_trusted(code: Hashed<'_>) -> Result<Self, Trouble> {
-        slices::start().map_err(|error| error.to_string())?;
-        let linker = LINKER.try_call_once(|| linker(&engine(STACK_BYTES)?));
-        let program = linker.and_then(|linker| Self::load(linker, code, &code.digest()));
+        let program = Self::load((&LINKER, STACK_BYTES), code, &code.digest());
         program.map_err(|error| error.to_string())
     }
 
     /// The compiler itself.
     pub fn of_compiler(code: &[u8], digest: &Digest) -> Result<Self, Trouble> {
-        let linker = COMPILER_LINKER.try_call_once(|| linker(&engine(COMPILER_STACK_BYTES)?));
-        let program = linker.and_then(|linker| Self::load(linker, Hashed::new(code), digest));
+        let program = Self::load(
+            (&COMPILER_LINKER, COMPILER_STACK_BYTES),
+            Hashed::new(code),
+            digest,
+        );
         program.map_err(|error| error.to_string())
     }
 
-    fn load(linker: &Linker<Inside>, code: Hashed<'_>, digest: &Digest) -> wasmtime::Result<Self> {
+    fn load(
+        (shared, stack_bytes): (&Once<Linker<Inside>>, usize),
+        code: Hashed<'_>,
+        digest: &Digest,
+    ) -> wasmtime::Result<Self> {
+        slices::start().map_err(|error| Error::msg(error.to_string()))?;
+        let linker = shared.try_call_once(|| linker(&engine(stack_bytes)?))?;
         set_core_index(core_local::index);
         forget_translations();
-        let module = load(linker.engine(), code, digest)?;
+        let (module, trap) = load(linker.engine(), code, digest)?;
         check(
             module
                 .imports()
@@ -134,10 +139,22 @@ impl Program {
         let pages = memory.and_then(|it| Some(it.memory()?.minimum()));
         Ok(Self {
             ready: linker.instantiate_pre(&module)?,
+            text: Text {
+                functions: functions_of(&module),
+                trap: functions_of(trap),
+            },
+            stack_bytes,
             digest: *digest,
-            memory_bytes: (pages.unwrap_or(0) * PAGE_BYTES) as usize,
+            memory_bytes: pages.unwrap_or(0).saturating_mul(PAGE_BYTES) as usize,
         })
     }
+}
+
+/// They follow each other, and the engine's trampolines come after them.
+fn functions_of(module: &Module) -> Range<u64> {
+    let start = module.text().as_ptr() as u64;
+    let ends = module.functions().map(|it| (it.offset + it.len) as u64);
+    start..start + ends.max().unwrap_or(0)
 }
 
 fn trusted(code: Hashed<'_>) -> Result<Hashed<'_>, Trouble> {
@@ -171,7 +188,7 @@ impl Code for Program {
         }
         Ok(Box::new(Instance {
             world: Some(Box::new(world)),
-            ready: self.ready.clone(),
+            program: self.clone(),
             memory_bytes_max,
             shared: Arc::default(),
             call: None,
@@ -181,15 +198,13 @@ impl Code for Program {
 }
 
 /// The life of a program, from its first slice on.
-async fn call(ready: InstancePre<Inside>, inside: Inside) -> wasmtime::Result<()> {
+fn call(ready: InstancePre<Inside>, inside: Inside) -> wasmtime::Result<()> {
     let mut store = Store::new(ready.module().engine(), inside);
     store.limiter(|inside| inside);
-    store.set_epoch_deadline(TICKS);
-    store.epoch_deadline_async_yield_and_update(TICKS);
-    let instance = ready.instantiate_async(&mut store).await?;
+    let instance = ready.instantiate(&mut store)?;
     store.data_mut().memory = instance.get_memory(&mut store, "memory");
     let entry = instance.get_typed_func::<(), ()>(&mut store, "_start")?;
-    entry.call_async(&mut store, ()).await
+    entry.call(&mut store, ())
 }
 
 fn linker(engine: &Engine) -> wasmtime::Result<Linker<Inside>> {
@@ -202,7 +217,7 @@ fn linker(engine: &Engine) -> wasmtime::Result<Linker<Inside>> {
         });
         let result = (import.name != EXIT).then_some(ValType::I32);
         let kind = FuncType::new(engine, kinds, result);
-        linker.func_new_async(
+        linker.func_new(
             MODULE,
             import.name,
             kind,
@@ -212,11 +227,13 @@ fn linker(engine: &Engine) -> wasmtime::Result<Linker<Inside>> {
                     Val::I64(value) => *value as u64,
                     _ => 0,
                 }));
-                Box::new(async move {
-                    let errno = poll_fn(|_| answer(&mut caller, function, &arguments)).await?;
-                    outputs.fill(Val::I32(errno));
-                    Ok(())
-                })
+                loop {
+                    if let Poll::Ready(errno) = answer(&mut caller, function, &arguments) {
+                        outputs.fill(Val::I32(errno?));
+                        return Ok(());
+                    }
+                    fiber::suspend().map_err(|_| Error::msg("the program was stopped"))?;
+                }
             },
         )?;
     }
@@ -302,26 +319,38 @@ impl Running for Instance {
                 memory: None,
                 memory_bytes_max: self.memory_bytes_max,
             };
-            self.call = Some(Box::pin(call(self.ready.clone(), inside)));
+            let (program, shared) = (self.program.clone(), self.shared.clone());
+            let body = Box::new(move || {
+                let result = call(program.ready, inside);
+                shared.lock().result = Some(result);
+            });
+            match stack(program.stack_bytes) {
+                Ok(stack) => self.call = Some(Fiber::new(stack, program.text, body)),
+                Err(error) => return Turn::Failed(error.to_string()),
+            }
         }
         let Some(call) = &mut self.call else {
             return Turn::Exited(0);
         };
         self.shared.lock().world = self.world.take();
         slices::begin();
-        let polled = call.as_mut().poll(&mut Context::from_waker(Waker::noop()));
+        call.resume(TICKS);
         slices::end();
-        let (world, stop) = {
+        let (world, stop, result) = {
             let shared = &mut *self.shared.lock();
-            (shared.world.take(), shared.stop.take())
+            (
+                shared.world.take(),
+                shared.stop.take(),
+                shared.result.take(),
+            )
         };
         self.world = world;
-        let turn = match (polled, stop) {
-            (Poll::Pending, Some(Stop::Waits(until))) => return Turn::Waits(until),
-            (Poll::Pending, _) => return Turn::Spent,
-            (Poll::Ready(Ok(())), _) => Turn::Exited(0),
-            (Poll::Ready(Err(_)), Some(Stop::Exits(code))) => Turn::Exited(code),
-            (Poll::Ready(Err(error)), _) => Turn::Failed(error.root_cause().to_string()),
+        let turn = match (result, stop) {
+            (None, Some(Stop::Waits(until))) => return Turn::Waits(until),
+            (None, _) => return Turn::Spent,
+            (Some(Ok(())), _) => Turn::Exited(0),
+            (Some(Err(_)), Some(Stop::Exits(code))) => Turn::Exited(code),
+            (Some(Err(error)), _) => Turn::Failed(error.root_cause().to_string()),
         };
         self.call = None;
         turn

@@ -2,7 +2,7 @@
 
 use super::native;
 use super::program::SLICE;
-use crate::arch::clock;
+use crate::arch::{clock, fiber};
 use crate::base::time::Duration;
 use crate::limits::STACK_BYTES;
 use crate::sched::{PRIORITY_HIGH, Spawn, SpawnError, ThreadId, park, park_until, spawn, unpark};
@@ -68,7 +68,7 @@ pub fn set_alone(is_alone: bool) {
 /// Ends the slices that run.
 pub fn end_all() {
     if RUNNING.load(SeqCst) > 0 {
-        (0..native::TICKS).for_each(|_| native::tick());
+        fiber::advance(native::TICKS);
     }
 }
 
@@ -76,7 +76,7 @@ fn run(_: usize) {
     loop {
         while RUNNING.load(SeqCst) > 0 {
             park_until(clock::now() + length());
-            native::tick();
+            fiber::advance(1);
         }
         IS_TICKING.store(false, SeqCst);
         // Whoever began before that has not woken this thread.

@@ -1,0 +1,202 @@
+//! Fibers: compiled programs on their own stacks, preempted by interrupts.
+//!
+//! The code has no checks for the end of its slice. An interrupt that finds the slice over switches back to the thread, and
+//! the fiber later returns from that interrupt, on any core. If the program is in the kernel at that moment, such as for
+//! `memory.copy`, a breakpoint stops it as soon as it is back.
+//!
+//! Invariant: a fiber is preempted only in its program's own functions, where it holds no lock and can be ended by a trap.
+
+use super::context::{self, Context};
+use super::traps::TrapFrame;
+use super::vector_registers::Saved;
+use super::{apic, backtrace, compiled, core_local};
+use alloc::boxed::Box;
+use alloc::sync::Arc;
+use core::ops::Range;
+use core::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::*};
+use spin::Mutex;
+use x86_64::instructions::interrupts::{self, without_interrupts};
+use x86_64::registers::debug::{DebugAddressRegister, Dr0, Dr7};
+
+const DEBUG: u64 = 1;
+/// Values of DR7: a reserved bit, and with it the one for the instruction that DR0 names.
+const BREAKPOINT_OFF: u64 = 0x400;
+const BREAKPOINT_ON: u64 = 0x401;
+
+/// The time by which slices are measured.
+static TICKS: AtomicU64 = AtomicU64::new(0);
+
+/// Where a program's machine code is.
+#[derive(Clone)]
+pub struct Text {
+    /// Its own functions, without the engine's trampolines.
+    pub functions: Range<u64>,
+    /// A function that the engine knows, and that traps.
+    pub trap: Range<u64>,
+}
+
+/// Dropping one that has not ended makes it end first.
+pub struct Fiber {
+    control: Arc<Control>,
+    _stack: Box<dyn AsMut<[u8]> + Send>,
+}
+
+/// The thread's word points to it while the fiber runs.
+pub(super) struct Control {
+    own: Context,
+    caller: Context,
+    stack: Range<u64>,
+    text: Text,
+    body: Mutex<Option<Box<dyn FnOnce() + Send>>>,
+    /// The tick at which its slice is over.
+    deadline: AtomicU64,
+    is_cancelled: AtomicBool,
+    has_ended: AtomicBool,
+    /// The engine's thread-local word.
+    pub engine_word: AtomicUsize,
+}
+
+/// The fiber is being dropped, and its body has to return.
+pub struct Cancelled;
+
+impl Fiber {
+    /// The stack needs a guard page below it.
+    pub fn new(
+        mut stack: Box<dyn AsMut<[u8]> + Send>,
+        text: Text,
+        body: Box<dyn FnOnce() + Send>,
+    ) -> Self {
+        let Range { start, end } = (*stack).as_mut().as_mut_ptr_range();
+        let control = Arc::new(Control {
+            own: Context::new(),
+            caller: Context::new(),
+            stack: start as u64..end as u64,
+            text,
+            body: Mutex::new(Some(body)),
+            deadline: AtomicU64::new(0),
+            is_cancelled: AtomicBool::new(false),
+            has_ended: AtomicBool::new(false),
+            engine_word: AtomicUsize::new(0),
+        });
+        control.own.prepare(end as u64, run, 0);
+        Self {
+            control,
+            _stack: stack,
+        }
+    }
+
+    /// Lets it run until it ends or suspends itself, or for so many ticks.
+    pub fn resume(&mut self, ticks: u64) {
+        let control = &*self.control;
+        if control.has_ended.load(Relaxed) {
+            return;
+        }
+        control.deadline.store(TICKS.load(Relaxed) + ticks, Relaxed);
+        without_interrupts(|| {
+            let word = core_local::swap_thread_word(Arc::as_ptr(&self.control) as usize);
+            context::swap(&control.caller, &control.own);
+            core_local::swap_thread_word(word);
+            clear_breakpoint();
+        });
+    }
+}
+
+impl Drop for Fiber {
+    fn drop(&mut self) {
+        self.control.is_cancelled.store(true, Relaxed);
+        if self.control.body.lock().is_none() {
+            self.resume(0);
+        }
+    }
+}
+
+extern "C" fn run(_: usize) -> ! {
+    with_current(|control| {
+        let body = control.body.lock().take();
+        if let Some(body) = body {
+            body();
+        }
+        control.has_ended.store(true, Relaxed);
+        interrupts::disable();
+        context::swap(&control.own, &control.caller);
+    });
+    panic!("a fiber was resumed after its end")
+}
+
+/// `None` if the running thread is not in a fiber.
+pub(super) fn with_current<T>(look: impl FnOnce(&Control) -> T) -> Option<T> {
+    // SAFETY: only `resume` sets the word, and code that sees it runs only while `resume` holds the fiber.
+    unsafe { (core_local::thread_word() as *const Control).as_ref() }.map(look)
+}
+
+/// Ends the slice of the running fiber; returns in its next one.
+pub fn suspend() -> Result<(), Cancelled> {
+    let goes_on = with_current(|control| {
+        if !control.is_cancelled.load(Relaxed) {
+            without_interrupts(|| context::swap(&control.own, &control.caller));
+        }
+        !control.is_cancelled.load(Relaxed)
+    });
+    (goes_on == Some(true)).then_some(()).ok_or(Cancelled)
+}
+
+/// Lets time pass for all fibers, and interrupts the cores that run one.
+pub fn advance(ticks: u64) {
+    TICKS.fetch_add(ticks, SeqCst);
+    for (_, core) in core_local::online().filter(|(_, core)| core.has_thread_word()) {
+        without_interrupts(|| apic::send_reschedule(core.apic_id.load(Relaxed)));
+    }
+}
+
+/// At the end of an interrupt: preempts the fiber that it has hit, if its slice is over.
+pub(super) fn maybe_preempt(frame: &mut TrapFrame) {
+    with_current(|control| {
+        if TICKS.load(Relaxed) < control.deadline.load(Relaxed) {
+            return;
+        }
+        if !control.text.functions.contains(&frame.rip) {
+            return control.break_at_return(frame);
+        }
+        let mut vectors = Saved::empty();
+        vectors.save();
+        match suspend() {
+            // SAFETY: they were saved above.
+            Ok(()) => unsafe { vectors.restore() },
+            Err(Cancelled) => compiled::force_trap(frame, &control.text.trap),
+        }
+    });
+}
+
+impl Control {
+    /// A wrong address does no harm, and the next tick tries again.
+    fn break_at_return(&self, frame: &TrapFrame) {
+        let is_readable = |at, bytes| (self.stack.start..=self.stack.end - bytes).contains(&at);
+        let mut innermost = None;
+        backtrace::walk(frame.rbp, is_readable, |address| {
+            innermost = innermost.or(self.text.functions.contains(&address).then_some(address));
+        });
+        if let Some(address) = innermost {
+            core_local::current().has_breakpoint.store(true, Relaxed);
+            Dr0::write(address);
+            Dr7::write_raw(BREAKPOINT_ON);
+        }
+    }
+}
+
+/// Handles the exception if it comes from the breakpoint; says whether it does.
+pub(super) fn take_breakpoint(frame: &mut TrapFrame) -> bool {
+    let is_own = frame.vector == DEBUG && clear_breakpoint();
+    if is_own {
+        maybe_preempt(frame);
+    }
+    is_own
+}
+
+/// Says whether this core had one. Interrupts must be off.
+pub(super) fn clear_breakpoint() -> bool {
+    let was_set = core_local::current().has_breakpoint.swap(false, Relaxed);
+    if was_set {
+        Dr7::write_raw(BREAKPOINT_OFF);
+    }
+    was_set
+}
