@@ -39,7 +39,7 @@ fn odd_text(random: &mut Prng) -> String {
 
 fn trail(random: &mut Prng, entries: u64) -> AuditTrail {
     let mut trail = AuditTrail::new(&random.next_u64().to_le_bytes());
-    let subjects: Vec<Subject> = Subject::all().collect();
+    let subjects: Vec<Subject> = Subject::all().filter(|it| it.is_standard()).collect();
     for number in 0..entries {
         let (kind, verb) = (pick(random, Kind::ALL), pick(random, Verb::ALL));
         let event = Event::new(kind, verb, &odd_text(random))

@@ -399,7 +399,7 @@ impl Model {
     /// The same of everybody.
     pub fn words(&self, now: Instant) -> [(CapabilitySet, CapabilitySet); SUBJECTS_MAX] {
         let mut words = [(CapabilitySet::NONE, CapabilitySet::NONE); SUBJECTS_MAX];
-        for subject in Subject::all() {
+        for subject in subjects() {
             words[subject.index()] = self.words_of(subject, now);
         }
         words
@@ -462,4 +462,10 @@ fn nearest(refusals: &[Refusal]) -> Refusal {
     let known = [Refusal::Concurrency, Refusal::Port];
     let found = known.into_iter().find(|known| refusals.contains(known));
     found.unwrap_or(Refusal::NotHeld)
+}
+
+/// Few, so that they meet: the kernel, the last tenants, and all that are not tenants.
+pub fn subjects() -> impl Iterator<Item = Subject> {
+    let last = Subject::all().skip(crate::limits::TENANTS_MAX - 7);
+    core::iter::once(Subject::KERNEL).chain(last)
 }

@@ -66,13 +66,8 @@ impl Lab {
     }
 
     fn subject(&mut self) -> Subject {
-        // Few, so that they meet: the kernel, the last tenants, and all that are not tenants.
-        match self.prng.below(14) as usize {
-            0 => Subject::KERNEL,
-            place => Subject::all()
-                .nth(crate::limits::TENANTS_MAX - 8 + place)
-                .unwrap(),
-        }
+        let place = self.prng.below(super::model::subjects().count() as u64) as usize;
+        super::model::subjects().nth(place).unwrap()
     }
 
     fn capability(&mut self) -> Capability {

@@ -39,7 +39,7 @@ pub fn odd_text(random: &mut Prng) -> String {
 }
 
 pub fn random_event(random: &mut Prng) -> Event {
-    let subjects: Vec<Subject> = Subject::all().collect();
+    let subjects: Vec<Subject> = Subject::all().filter(|it| it.is_standard()).collect();
     Event::new(
         pick(random, Kind::ALL),
         pick(random, Verb::ALL),

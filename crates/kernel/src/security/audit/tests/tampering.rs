@@ -123,7 +123,9 @@ fn changes(entry: &Entry, random: &mut Prng) -> Vec<Entry> {
     for outcome in Outcome::ALL {
         add(&|entry| entry.outcome = *outcome);
     }
-    Subject::all().for_each(|subject| add(&|entry| entry.subject = subject));
+    Subject::all()
+        .filter(|it| it.is_standard())
+        .for_each(|subject| add(&|entry| entry.subject = subject));
     for text in texts_beside(entry.object.as_str(), random) {
         add(&|entry| entry.object = Object::new(&text));
     }
