@@ -1,5 +1,8 @@
 //! Programs that cause every trap and run into every limit, for both engines.
 
+use crate::programs;
+use rayos_kernel::base::prng::Prng;
+
 /// What they are run with.
 pub const OPTIONS: &str = "--memory 1M";
 
@@ -55,4 +58,35 @@ pub fn all() -> impl Iterator<Item = Hostile> {
 /// A program whose entry has this body.
 pub fn module(body: &str) -> Vec<u8> {
     wat::parse_str(FRAME.replace("BODY", body)).unwrap_or_else(|error| panic!("{error}"))
+}
+
+/// Damaged programs without end, the same each time.
+pub fn mutants() -> impl Iterator<Item = Vec<u8>> {
+    let usual = ["cgi", "count", "hello", "sleep"]
+        .into_iter()
+        .flat_map(programs::compile);
+    let kinds: [Vec<_>; 2] = [usual.collect(), all().map(|it| it.module).collect()];
+    let mut prng = Prng::new(1);
+    (0..).map(move |round| {
+        let seeds = &kinds[round % 2];
+        let mut bytes = seeds[round / 2 % seeds.len()].clone();
+        mutate(&mut bytes, &mut prng);
+        bytes
+    })
+}
+
+/// Mostly small changes: they pass validation far more often than random bytes do.
+fn mutate(bytes: &mut Vec<u8>, prng: &mut Prng) {
+    for _ in 0..=prng.below(4) / 3 {
+        let mut place = || 8 + prng.below(bytes.len() as u64 - 8) as usize;
+        // The code comes after the names of imports, in which any change is refused.
+        let (at, other) = (place().max(place()).max(place()), place());
+        match prng.below(16) {
+            0 => drop(bytes.remove(at)),
+            1 => bytes.insert(at, 0xff),
+            2..5 => bytes[at] = prng.next_u64() as u8,
+            5..8 => bytes[at] = bytes[other],
+            _ => bytes[at] ^= 1 << prng.below(7),
+        }
+    }
 }

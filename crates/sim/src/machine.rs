@@ -131,6 +131,8 @@ impl SimMachine {
         settings.seed = self.prng.next_u64();
         let mut next = Self::new(settings);
         next.disks = std::mem::take(&mut self.disks);
+        next.tpm = self.tpm.take();
+        next.tpm.iter_mut().for_each(SimTpm::restart);
         next.ports = std::mem::take(&mut self.ports);
         next.advance_to(self.now);
         next

@@ -12,9 +12,13 @@ struct Server(Instance);
 
 impl Server {
     fn new() -> Self {
+        Self::with_memory(8 << 20)
+    }
+
+    fn with_memory(bytes: usize) -> Self {
         let program = Program::new(&programs::compile("cgi").unwrap()).unwrap();
         let world = crate::wasi::world(vec!["cgi".into()], vec!["OWN=1".into()], 1, 1 << 16);
-        let mut server = Self(program.serve(world, 1 << 20).unwrap());
+        let mut server = Self(program.serve(world, bytes).unwrap());
         server.set_seconds(0);
         server
     }
@@ -182,4 +186,19 @@ fn damaged_requests_and_outputs_end_with_their_connection() {
         assert!(server.connection(place).is_closed);
         server.0.world_mut().connections.remove(place);
     }
+}
+
+#[test]
+fn requests_and_unread_responses_count_as_memory() {
+    let mut server = Server::with_memory(512 << 10);
+    expect(&server.ask(&post(&"a".repeat(200_000))), "HTTP/1.1 413");
+    for _ in 0..16 {
+        let place = server.connect();
+        for piece in post(&"a".repeat(50_000)).as_bytes().chunks(4096) {
+            server.connection(place).received.push_some(piece);
+            server.0.run();
+        }
+    }
+    let held = server.0.memory_bytes();
+    assert!((50_000..256 << 10).contains(&held), "{held}");
 }

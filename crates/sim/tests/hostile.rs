@@ -77,22 +77,6 @@ fn every_trap_and_limit_ends_its_program_with_a_reason() {
     }
 }
 
-/// Mostly small changes: they pass validation far more often than random bytes do.
-fn mutate(bytes: &mut Vec<u8>, prng: &mut Prng) {
-    for _ in 0..=prng.below(4) / 3 {
-        let mut place = || 8 + prng.below(bytes.len() as u64 - 8) as usize;
-        // The code comes after the names of imports, in which any change is refused.
-        let (at, other) = (place().max(place()).max(place()), place());
-        match prng.below(16) {
-            0 => drop(bytes.remove(at)),
-            1 => bytes.insert(at, 0xff),
-            2..5 => bytes[at] = prng.next_u64() as u8,
-            5..8 => bytes[at] = bytes[other],
-            _ => bytes[at] ^= 1 << prng.below(7),
-        }
-    }
-}
-
 #[test]
 fn mutants_are_refused_or_end_with_a_reason() {
     let count = if std::env::var_os("RAYOS_LONG").is_some() {
@@ -100,14 +84,9 @@ fn mutants_are_refused_or_end_with_a_reason() {
     } else {
         200
     };
-    let usual = ["cgi", "count", "hello", "sleep"].map(|it| programs::compile(it).unwrap());
-    let hostile: Vec<_> = hostile::all().map(|it| it.module).collect();
-    let (mut node, mut prng) = (Node::with_neighbour(), Prng::new(1));
+    let mut node = Node::with_neighbour();
     let mut outcomes = BTreeMap::<&str, usize>::new();
-    for round in 0..count {
-        let seeds = [&usual[..], &hostile][round % 2];
-        let mut bytes = seeds[round / 2 % seeds.len()].clone();
-        mutate(&mut bytes, &mut prng);
+    for (round, bytes) in hostile::mutants().take(count).enumerate() {
         let ending = node.run(&format!("m{round}"), &bytes, Duration::from_millis(3));
         let outcome = match ending.as_deref() {
             Ok("exited") => "exited",

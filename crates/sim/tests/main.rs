@@ -20,6 +20,7 @@ mod measured;
 mod measurements;
 mod network;
 mod operations;
+mod pods;
 mod power_cut;
 mod raft;
 mod replicas;

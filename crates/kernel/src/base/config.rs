@@ -81,6 +81,8 @@ pub struct Config {
     pub is_tpm_used: bool,
     /// What the owner of the TPM proves to know; without it nothing is stored there.
     pub tpm_owner: Option<Secret>,
+    /// Protects what containers keep on the disk, instead of a key in the TPM.
+    pub disk_key: Option<Secret>,
     pub cluster: Membership,
     /// Do Redis clients need no token?
     pub is_store_open: bool,
@@ -131,6 +133,7 @@ impl Config {
             hosts: Vec::new(),
             is_tpm_used: true,
             tpm_owner: None,
+            disk_key: None,
             cluster: Membership::NONE,
             is_store_open: false,
             alerts: Vec::new(),
@@ -202,6 +205,7 @@ impl Config {
             "optimize" => self.optimize = parse_level(value)?,
             "observe" => self.set_observed(value)?,
             "tpm" => self.is_tpm_used = parse_on(value)?,
+            "disk-key" => self.disk_key = Some(Secret::parse(value)?),
             "tpm-owner" => self.tpm_owner = Some(Secret::parse_foreign(value)?),
             _ => return Err("unknown key"),
         }

@@ -157,10 +157,11 @@ impl Security {
     /// or a tenant has got its first right.
     pub fn enforce(&mut self, handlers: &mut DeviceHandlers) {
         let state = (self.policy.epoch(), handlers.grants().subjects().len());
-        if self.enforced.replace(state) == Some(state) {
-            return;
-        }
-        for index in 0..state.1 {
+        let done = match self.enforced.replace(state) {
+            Some((epoch, count)) if epoch == state.0 => count,
+            _ => 0,
+        };
+        for index in done..state.1 {
             let subject = handlers.grants().subjects()[index];
             // ADMIN does not apply to devices; the policy is checked for each command that
             // needs it.

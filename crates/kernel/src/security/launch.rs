@@ -58,11 +58,16 @@ impl Security {
         Ok(())
     }
 
-    /// Measures code that becomes a part of the kernel. If that fails, the code must not run.
+    /// Measures code that becomes a part of the kernel, once. If that fails, the code must not run.
     pub fn measure_program(&mut self, now: Instant, code: &Digest) -> Result<(), &'static str> {
+        if self.programs.contains(code) {
+            return Ok(());
+        }
         let what = format_args!("code sha256={}", Hex(code));
         let measurement = Measurement::launch(Subject::KERNEL, what);
         let measured = self.measured.measure(now, measurement);
-        measured.map(drop).map_err(|error| error.reason())
+        measured.map_err(|error| error.reason())?;
+        self.programs.insert(*code);
+        Ok(())
     }
 }

@@ -43,6 +43,6 @@ fn reset(around: &mut Around, tenant: Tenant, capabilities: CapabilitySet) {
     }
     let set = grants.set_standing(now, Subject::KERNEL, subject, capabilities);
     crate::invariant!(set.is_ok(), "a tenant counts as the last administrator");
-    around.handlers.reset_quotas(tenant);
+    around.handlers.reset_quotas(tenant, tenant);
     around.with(|security: &mut Security, around| security.enforce(&mut around.handlers));
 }

@@ -38,6 +38,8 @@ pub struct Security {
     enforced: Option<(u64, usize)>,
     /// The tenants that workloads have leased.
     leased: BTreeSet<Tenant>,
+    /// Compiled programs that are in the event log, which bounds their number.
+    programs: BTreeSet<Digest>,
     /// The digest of the kernel's code, on its way.
     code: Option<Answer<Measured>>,
     /// The pending anchor, and the number of its measurement.
@@ -75,7 +77,8 @@ impl Security {
             measured: MeasuredBoot::new(setup.inputs, setup.path, seed),
             gate: GateCounts::default(),
             enforced: None,
-            leased: Default::default(),
+            leased: BTreeSet::new(),
+            programs: BTreeSet::new(),
             code: None,
             anchoring: None,
             told: turn::Told::default(),

@@ -40,7 +40,7 @@ pub struct Grants {
     pub(super) events: Events,
     /// Passed fast checks, by subject and capability.
     pub(super) passes: Sparse<[u64; CACHED]>,
-    /// The standard subjects and all that ever held a right, sorted.
+    /// The standard subjects and all that ever held a right; new ones go to the end.
     subjects: Vec<Subject>,
     version: u64,
     next_number: u64,
@@ -265,8 +265,8 @@ impl Grants {
     }
 
     fn list(&mut self, subject: Subject) {
-        if let Err(place) = self.subjects.binary_search(&subject) {
-            self.subjects.insert(place, subject);
+        if !self.subjects.contains(&subject) {
+            self.subjects.push(subject);
         }
     }
 

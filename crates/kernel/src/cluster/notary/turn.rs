@@ -17,7 +17,7 @@ use crate::cluster::transport::{Channel, PeerState};
 use crate::limits::LOG_SMALL_BATCH_BYTES;
 use crate::security::Security;
 use crate::security::measured::boot::Root;
-use crate::security::measured::request::{Request, TpmRequest};
+use crate::security::measured::request::{KeySlot, Request, TpmRequest};
 use crate::storage::Storage;
 use crate::storage::log::{Log, Lsn};
 use crate::subsystem::{Around, Entry, Failure, LogArea, Subsystem};
@@ -114,7 +114,10 @@ impl Notary {
         self.stage = match read.key {
             None => {
                 let key = SigningKey::from_bytes(&around.seed());
-                match sealing::ask(around, TpmRequest::StoreKey(key.to_bytes())) {
+                match sealing::ask(
+                    around,
+                    TpmRequest::StoreKey(KeySlot::Signing, key.to_bytes()),
+                ) {
                     Ok(answer) => Stage::Sealing(key, answer),
                     // There is no TPM.
                     Err(_) => keep(key, false, log),
@@ -128,7 +131,7 @@ impl Notary {
                 };
                 self.begin(around.now(), secret, read, log)
             }
-            Some(_) => match sealing::ask(around, TpmRequest::LoadKey) {
+            Some(_) => match sealing::ask(around, TpmRequest::LoadKey(KeySlot::Signing)) {
                 Ok(answer) => Stage::Unsealing(Box::new(read), answer),
                 Err(reason) => Stage::Locked(reason),
             },

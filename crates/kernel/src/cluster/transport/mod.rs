@@ -9,7 +9,7 @@
 
 mod admission;
 mod arrivals;
-mod cipher;
+pub mod cipher;
 mod content;
 mod datagram;
 mod departures;

@@ -221,14 +221,14 @@ impl DeviceHandlers {
         Tenant::all().filter(move |tenant| is_listed(tenant.index()))
     }
 
-    /// Gives a tenant the default quotas again; its usage and counters stay.
-    pub fn reset_quotas(&mut self, tenant: Tenant) {
+    /// Gives a tenant the default quotas of `like`; its usage and counters stay.
+    pub fn reset_quotas(&mut self, tenant: Tenant, like: Tenant) {
         for (quota, resource) in self.tenants[tenant.index()]
             .quotas
             .iter_mut()
             .zip(Resource::ALL)
         {
-            let default = QuotaState::new(tenant, resource);
+            let default = QuotaState::new(like, resource);
             (quota.limit, quota.bucket) = (default.limit, default.bucket);
         }
     }

@@ -17,7 +17,6 @@ use crate::subsystem::Reply;
 pub const LIMIT: Duration = Duration::from_secs(60);
 /// From the range for owner indices (TCG Registry of Reserved TPM 2.0 Handles, 2.2).
 pub const NV_INDEX: u32 = 0x0180_5250;
-const KEY_INDEX: u32 = NV_INDEX + 1;
 const KEY_MAGIC: &[u8; 8] = b"RAYOSKEY";
 
 /// A request to the TPM.
@@ -32,9 +31,16 @@ pub enum TpmRequest {
     Store,
     /// Reads the policy record.
     Load,
-    /// Stores the secret key with which this machine signs.
-    StoreKey(SecretKey),
-    LoadKey,
+    /// Stores a secret key.
+    StoreKey(KeySlot, SecretKey),
+    LoadKey(KeySlot),
+}
+
+/// What a key is for; each has its own index after `NV_INDEX`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum KeySlot {
+    Signing = 1,
+    Disk = 2,
 }
 
 pub type SecretKey = [u8; 32];
@@ -174,19 +180,21 @@ impl MeasuredBoot {
                 }
             }
             TpmRequest::Load => Job::NvLoad { index: NV_INDEX },
-            TpmRequest::StoreKey(key) => {
+            TpmRequest::StoreKey(slot, key) => {
                 let mut data = [0; TPM_NV_BYTES];
                 let content = KEY_MAGIC.iter().chain(key);
                 data.iter_mut()
                     .zip(content)
                     .for_each(|(to, from)| *to = *from);
                 Job::NvStore {
-                    index: KEY_INDEX,
+                    index: NV_INDEX + *slot as u32,
                     owner: owner.cloned(),
                     data,
                 }
             }
-            TpmRequest::LoadKey => Job::NvLoad { index: KEY_INDEX },
+            TpmRequest::LoadKey(slot) => Job::NvLoad {
+                index: NV_INDEX + *slot as u32,
+            },
         }
     }
 

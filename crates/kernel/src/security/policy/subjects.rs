@@ -15,6 +15,12 @@ impl Policy {
         self.entered[subject.index()].unwrap_or(shipped::home(subject))
     }
 
+    /// Is the first rule that matches the access one that denies it?
+    pub fn has_denial(&self, subject: Subject, verb: Verb, object: &Object<'_>) -> bool {
+        let first = self.first_rule(self.context_of(subject), verb, object);
+        first.is_some_and(|place| !self.rules[place].rule.effect.allows())
+    }
+
     /// The context that executing the object leads to, if that is permitted.
     pub fn transition(&self, from: ContextId, object: &Object<'_>) -> Option<ContextId> {
         let to = self.transitions.find(from, object)?;

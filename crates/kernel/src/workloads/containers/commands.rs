@@ -62,7 +62,7 @@ fn offer(words: &[&str], offer: &mut dyn FnMut(&'static str)) {
     }
 }
 
-fn list(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
+pub fn list(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
     let columns = &[
         "name",
         "image",
@@ -111,9 +111,9 @@ fn create_only(call: &Call<'_>, _: &mut Around, _: &mut Report) -> Result<Then, 
 
 fn new_container(call: &Call<'_>, is_started: bool) -> Result<Then, Failure> {
     let subject = call.subject;
-    let word: Box<str> = call.text(0).unwrap_or_default().into();
-    let words = call.arguments.get(1..).unwrap_or_default();
-    let mut settings = Settings::parse(&word, words)?;
+    let (image, words) =
+        super::docker::split_image(call.arguments).ok_or_else(|| call.misses(0))?;
+    let mut settings = Settings::parse(image, &words)?;
     Ok(Then::wait(LIMIT, async move |mut cx| {
         cx.until(files::is_ready).await;
         cx.with(|around, _| around.get::<Containers>().check_name(&settings))?;
@@ -162,6 +162,7 @@ async fn image_of(
             subject,
             name: image_commands::name_of(&reference.name)?,
             headers: String::new(),
+            login: None,
         };
         return download.pull(cx, &reference).await;
     }
@@ -204,7 +205,11 @@ fn inspect(call: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), 
             Value::Format(format_args!("{}%", settings.cpu_percent)),
         )
         .text("restart", settings.restart.name())
-        .value("restarts", container.restarts);
+        .value("restarts", container.restarts)
+        .value(
+            "tenant",
+            Some(container.tenant().index()).filter(|it| *it > 0),
+        );
     let mut table = report.table("options", &["option", "value"]);
     let words = settings.words();
     for pair in words.chunks(2) {

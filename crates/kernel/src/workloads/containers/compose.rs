@@ -3,6 +3,7 @@
 //! Each service becomes the options of `containers run`, which are checked in one place. What is not understood is an
 //! error, so nothing in a file is silently left out.
 
+use super::CONTAINERS_MAX;
 use super::settings::Settings;
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -15,8 +16,19 @@ pub const FILE_BYTES_MAX: usize = 64 << 10;
 /// The keys below `deploy` as options of `schedule run`, with their values.
 pub type Deploy = Vec<(String, String)>;
 
+/// The services that one depends on.
+pub type Needs = Vec<(String, Goal)>;
+
+/// What a service is waited for.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Goal {
+    Ready,
+    /// It has exited with 0.
+    Completed,
+}
+
 const KNOWN: &str = "image, command, ports, expose, connect, environment, volumes, secrets, pod, tenant, restart, \
-    handler, mem_limit, cpus, disk_limit, bandwidth, healthcheck, startupProbe, livenessProbe and readinessProbe";
+    depends_on, handler, mem_limit, cpus, disk_limit, bandwidth, healthcheck, startupProbe, livenessProbe and readinessProbe";
 
 #[derive(Default)]
 struct Service {
@@ -25,6 +37,7 @@ struct Service {
     options: Vec<String>,
     arguments: Vec<String>,
     deploy: Deploy,
+    needs: Needs,
     /// By their options.
     probes: BTreeMap<&'static str, ProbeKeys>,
 }
@@ -110,20 +123,43 @@ impl<'a> Line<'a> {
     }
 }
 
-/// The settings of all services, in their order. Errors name the line or the service.
-pub fn parse(text: &str) -> Result<Vec<Settings>, String> {
-    let local = |(settings, deploy): (Settings, Deploy)| match deploy.is_empty() {
-        true => Ok(settings),
-        false => Err(format!(
-            "service {}: deploy needs the cluster; use schedule apply",
-            settings.name
-        )),
-    };
-    parse_deployed(text)?.into_iter().map(local).collect()
+/// All services, each after those that it depends on. Errors name the line or the service.
+pub fn parse(text: &str) -> Result<Vec<(Settings, Needs)>, String> {
+    let (mut rest, mut sorted) = (read(text)?, Vec::<(Settings, Needs)>::new());
+    while let Some(first) = rest.first() {
+        let is_sorted = |(name, _): &(String, Goal)| sorted.iter().any(|it| it.0.name == **name);
+        let Some(next) = rest.iter().position(|it| it.needs.iter().all(is_sorted)) else {
+            return Err(format!(
+                "service {}: depends_on leads to an unknown service or a cycle",
+                first.name
+            ));
+        };
+        let needs = core::mem::take(&mut rest[next].needs);
+        let (settings, deploy) = rest.remove(next).settings()?;
+        if !deploy.is_empty() {
+            return Err(format!(
+                "service {}: deploy needs the cluster; use schedule apply",
+                settings.name
+            ));
+        }
+        sorted.push((settings, needs));
+    }
+    Ok(sorted)
 }
 
-/// The same for a cluster.
+/// The services for a cluster, in their order.
 pub fn parse_deployed(text: &str) -> Result<Vec<(Settings, Deploy)>, String> {
+    let deployed = |it: Service| match it.needs.is_empty() {
+        true => it.settings(),
+        false => Err(format!(
+            "service {}: the cluster does not support depends_on",
+            it.name
+        )),
+    };
+    read(text)?.into_iter().map(deployed).collect()
+}
+
+fn read(text: &str) -> Result<Vec<Service>, String> {
     let mut services: Vec<Service> = Vec::new();
     // Keys that the next lines may belong to, with their indents.
     let mut open: Vec<(usize, &str)> = Vec::new();
@@ -155,6 +191,9 @@ pub fn parse_deployed(text: &str) -> Result<Vec<(Settings, Deploy)>, String> {
             ["services", name] if services.iter().any(|it| it.name == name) && !line.is_item => {
                 return Err(located("the file already has a service of that name"));
             }
+            ["services", _] if services.len() == CONTAINERS_MAX => {
+                return Err(located("too many services"));
+            }
             ["services", name] if !line.is_item => services.push(Service {
                 name: name.into(),
                 ..Service::default()
@@ -174,7 +213,7 @@ pub fn parse_deployed(text: &str) -> Result<Vec<(Settings, Deploy)>, String> {
             _ => return Err(located("unknown key; the file begins with services:")),
         }
     }
-    services.into_iter().map(Service::settings).collect()
+    Ok(services)
 }
 
 /// What stands behind a colon: nothing, a word, or a list such as `[a, b]`.
@@ -214,19 +253,21 @@ impl Service {
                 return Ok(());
             }
             ("environment", [name]) => return self.add("--env", format!("{name}={value}")),
-            ("cpus", []) => {
-                let share = value.parse::<f64>().ok().filter(|share| *share > 0.0);
-                let share = share.ok_or("cpus is a number of cores, such as 0.5")?;
-                return self.add("--cpu", format!("{}%", (share * 100.0) as u64));
-            }
-            ("restart", []) => {
-                let policy = match value {
-                    "no" | "false" => "never",
-                    "unless-stopped" => "always",
-                    other => other,
+            ("depends_on", [] | [_, "condition"]) => {
+                let need = match (more, value) {
+                    ([], name) | (&[name, _], "service_started" | "service_healthy") => {
+                        (name.into(), Goal::Ready)
+                    }
+                    (&[name, _], "service_completed_successfully") => {
+                        (name.into(), Goal::Completed)
+                    }
+                    _ => return Err(format!("unknown condition {value}")),
                 };
-                return self.add("--restart", policy.into());
+                self.needs.push(need);
+                return Ok(());
             }
+            ("cpus", []) => "--cpus",
+            ("restart", []) => "--restart",
             ("handler", []) => "--handler",
             ("ports", []) => "--port",
             ("environment", []) => "--env",
@@ -340,10 +381,10 @@ volumes:
             "x",
         ];
         assert_eq!(
-            Ok(&services[0]),
+            Ok(&services[0].0),
             Settings::parse("hello:1", &options).as_ref()
         );
-        let once = &services[1];
+        let once = &services[1].0;
         assert_eq!((&*once.image, once.restart), ("job.wasm", Restart::Never));
         assert_eq!(once.environment, ["B=2"]);
     }
@@ -371,7 +412,7 @@ services:
         command: [a, b]
 ";
         let services = parse(file).expect("it is valid");
-        let words: Vec<&str> = services[0].probes.iter().map(|it| &*it.word).collect();
+        let words: Vec<&str> = services[0].0.probes.iter().map(|it| &*it.word).collect();
         assert_eq!(
             words,
             [

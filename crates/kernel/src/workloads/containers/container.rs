@@ -9,6 +9,7 @@ use super::probe::{ProbeResult, Probes};
 use super::program::{Instance, Program, Trouble, Turn};
 use super::rights::Checked;
 use super::settings::{Restart, Settings};
+use super::tenants::Lease;
 use crate::base::fixed::Text;
 use crate::base::time::{Duration, Instant};
 use crate::subsystem::{Answer, Reply};
@@ -23,6 +24,8 @@ const PAUSE_FIRST: Duration = Duration::from_secs(1);
 const PAUSE_MOST: Duration = Duration::from_secs(60);
 /// A program that has run so long without waiting lets the others go first.
 const BURST: Duration = Duration::from_millis(2);
+/// A program that has computed so long has started well.
+const START: Duration = Duration::from_millis(100);
 /// A program that ran so long has not failed at once.
 const STEADY: Duration = Duration::from_secs(60);
 
@@ -111,6 +114,7 @@ pub struct Container {
     pub busy: Duration,
     /// Since it has last waited for something.
     burst: Duration,
+    has_waited: bool,
     pub memory_bytes: usize,
     /// What its memory may grow to, while it is alive.
     pub reserved_bytes: usize,
@@ -125,6 +129,8 @@ pub struct Container {
     pub prober: Option<Reply<ProbeResult>>,
     pub outgoing: Outgoing,
     pub checked: Option<Checked>,
+    /// Its pod's own tenant, from its first start on.
+    pub lease: Option<Lease>,
     /// Its ports are open.
     pub has_ports: bool,
     /// Who waits for it to run.
@@ -155,6 +161,7 @@ impl Container {
             is_news: false,
             busy: Duration::ZERO,
             burst: Duration::ZERO,
+            has_waited: false,
             memory_bytes: 0,
             reserved_bytes: 0,
             mounts: Vec::new(),
@@ -164,6 +171,7 @@ impl Container {
             prober: None,
             outgoing: Outgoing::default(),
             checked: None,
+            lease: None,
             has_ports: false,
             starter: None,
             is_discarded: false,
@@ -190,6 +198,7 @@ impl Container {
             took,
         } = slice;
         self.busy = self.busy.plus(took);
+        self.has_waited |= matches!(turn, Turn::Waits(_));
         self.burst = match turn {
             Turn::Spent => self.burst.plus(took),
             Turn::Waits(Some(until)) if until <= now => self.burst.plus(took),
@@ -296,7 +305,7 @@ impl Container {
         let settings = &self.settings;
         self.links
             .meter
-            .set(settings.tenant, settings.network_bytes_per_s);
+            .set(self.tenant(), settings.network_bytes_per_s);
     }
 
     pub fn stop(&mut self, now: Instant) -> Result<(), &'static str> {
@@ -332,6 +341,11 @@ impl Container {
     /// Does it compute without end, as far as anybody can tell?
     pub fn is_busy(&self) -> bool {
         self.burst >= BURST
+    }
+
+    /// Is its program past its start: has it waited for something, or computed for a while?
+    pub fn has_come_up(&self) -> bool {
+        self.has_waited || self.burst >= START
     }
 
     fn next_slice(&self) -> Option<Instant> {

@@ -1,7 +1,7 @@
 //! `containers images`: programs on the disk, by their names.
 
 use super::Containers;
-use super::images::{FOLDER, Image, ImageName, parse_name, path_of};
+use super::images::{FOLDER, Image, ImageName, code_path_of, parse_name, path_of};
 use super::loader::{CHECK, PROGRAM_BYTES_MAX};
 use super::program::Program;
 use crate::base::digest::{Digest, Hex, sha256};
@@ -20,7 +20,7 @@ use alloc::vec::Vec;
 /// A large program on a slow disk.
 pub const LIMIT: Duration = Duration::from_secs(60);
 /// Bytes of a digest that are shown; enough to tell programs apart.
-const SHOWN_BYTES: usize = 6;
+pub const SHOWN_BYTES: usize = 6;
 const SMALL_BYTES: usize = 64 << 10;
 const IMAGE: Argument = required("IMAGE", Word::Text);
 /// The number of the HTTP request that has brought a file.
@@ -67,7 +67,7 @@ pub fn name_of(word: &str) -> Result<ImageName, Failure> {
     })
 }
 
-fn remove(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
+pub fn remove(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
     let name = name_of(call.text(0).unwrap_or_default())?;
     let containers = around.get_mut::<Containers>();
     let image = containers.images.find(&name);
@@ -117,6 +117,7 @@ pub async fn sweep(cx: &mut Cx, digest: Digest) {
     if !is_needed {
         // One that stays takes room and does no other harm.
         let _ = files::perform(cx, &path_of(&digest), Act::Remove).await;
+        let _ = files::perform(cx, &code_path_of(&digest), Act::Remove).await;
     }
 }
 

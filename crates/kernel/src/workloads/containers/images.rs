@@ -99,6 +99,11 @@ pub fn path_of(digest: &Digest) -> String {
     format!("{FOLDER}/{}.wasm", Hex(digest))
 }
 
+/// Where its machine code is kept.
+pub fn code_path_of(digest: &Digest) -> String {
+    format!("{FOLDER}/{}.code", Hex(digest))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -1,17 +1,23 @@
 //! Brings a program from the disk, and has another core check it.
+//!
+//! What the compiler makes of it is kept beside it, with a tag that binds it to this node, the compiler and the module.
 
-use super::images::path_of;
+use super::disk_key::DiskKey;
+use super::image_commands::SHOWN_BYTES;
+use super::images::{code_path_of, path_of};
 use super::program::{Program, Trouble};
-use crate::base::digest::{Digest, Hashed};
+use crate::base::digest::{Digest, Hashed, Hex};
 use crate::base::job::Order;
+use crate::base::log::Level;
 use crate::base::time::{Duration, Instant};
 use crate::storage::Storage;
 use crate::storage::files::Act;
 use crate::storage::files::FileWork;
 use crate::subsystem::{Answer, Around};
+use alloc::vec::Vec;
 
-/// The largest program that is taken; compilers of common languages write some hundred kilobytes.
-pub const PROGRAM_BYTES_MAX: usize = 8 << 20;
+/// The largest program that is taken; a web server in Go has about 10 MiB.
+pub const PROGRAM_BYTES_MAX: usize = 32 << 20;
 /// About what it takes to check a program.
 pub const CHECK: Duration = Duration::from_millis(5);
 /// When it is tried again while the disk, its files or all cores are busy.
@@ -22,73 +28,139 @@ const PATIENCE: Duration = Duration::from_secs(10);
 pub struct Loader {
     pub digest: Digest,
     began: Instant,
+    /// Of the tag, if code is kept.
+    key: Option<DiskKey>,
+    /// It tries the kept code first, and then the module.
+    is_at_code: bool,
     stage: Stage,
 }
+
+/// A program, and maybe code to keep.
+type Checked = Result<(Program, Option<Vec<u8>>), Trouble>;
 
 enum Stage {
     Waiting(Instant),
     Reading(FileWork),
-    Checking(Answer<Result<Program, Trouble>>),
+    Checking(Answer<Checked>),
+    Keeping(FileWork, Program),
 }
 
 impl Loader {
-    pub const fn new(digest: Digest, now: Instant) -> Self {
+    pub fn new(digest: Digest, around: &Around, key: Option<DiskKey>) -> Self {
+        let both = key.zip(around.boot().config.compiler);
+        let key = both.map(|(key, compiler)| key.derive(b"code").derive(&compiler).derive(&digest));
         Self {
             digest,
-            began: now,
-            stage: Stage::Waiting(now),
+            began: around.now(),
+            key,
+            is_at_code: key.is_some(),
+            stage: Stage::Waiting(around.now()),
         }
     }
 
     /// The program, once it is here.
     pub fn step(&mut self, around: &mut Around) -> Option<Result<Program, Trouble>> {
-        let now = around.now();
-        if let Stage::Waiting(at) = self.stage {
-            if now < at {
-                return None;
-            }
-            let storage = around.get_mut::<Storage>();
-            let path = path_of(&self.digest);
-            let work = match storage.is_preparing() {
-                true => Err("the disk is not ready".into()),
-                false => FileWork::read(&mut storage.files, &path, Act::Send, PROGRAM_BYTES_MAX),
-            };
-            self.stage = match work {
-                Ok(work) => Stage::Reading(work),
-                Err(trouble) if now.since(self.began) >= PATIENCE => return Some(Err(trouble)),
-                Err(_) => Stage::Waiting(now + AGAIN),
-            };
+        let result = self.advance(around).transpose()?;
+        let (Err(why), true) = (&result, self.is_at_code) else {
+            return Some(result);
+        };
+        if matches!(self.stage, Stage::Checking(_)) {
+            self.warn(around, why);
         }
-        if let Stage::Reading(work) = &mut self.stage {
-            let bytes = match work.step(&mut around.get_mut::<Storage>().files)? {
-                Ok(bytes) => bytes,
-                Err(trouble) => return Some(Err(trouble)),
-            };
-            let digest = self.digest;
-            let checked = around.start_job(Order::long(CHECK), move || {
-                let file = Hashed::new(&bytes);
-                match file.digest() == digest {
-                    true => Program::of(file),
-                    false => Err("the image is damaged on the disk; pull it again".into()),
-                }
-            });
-            self.stage = match checked {
-                Ok(answer) => Stage::Checking(answer),
-                Err(_) => Stage::Waiting(now + AGAIN),
-            };
-        }
-        if let Stage::Checking(answer) = &self.stage {
-            let failed = |_| Err("the program could not be checked".into());
-            return Some(answer.take()?.unwrap_or_else(failed));
-        }
+        (self.is_at_code, self.stage) = (false, Stage::Waiting(around.now()));
         None
+    }
+
+    fn advance(&mut self, around: &mut Around) -> Result<Option<Program>, Trouble> {
+        if matches!(self.stage, Stage::Waiting(at) if at <= around.now()) {
+            self.stage = self.read(around)?;
+        }
+        if let Stage::Reading(work) = &mut self.stage
+            && let Some(bytes) = work.step(&mut around.get_mut::<Storage>().files)
+        {
+            self.stage = self.check(around, bytes?);
+        }
+        if let Stage::Checking(answer) = &self.stage
+            && let Some(checked) = answer.take()
+        {
+            let (program, code) = checked.map_err(|_| "the program could not be checked")??;
+            match code.and_then(|code| self.keep(around, &program, code)) {
+                Some(work) => self.stage = Stage::Keeping(work, program),
+                None => return Ok(Some(program)),
+            }
+        }
+        if let Stage::Keeping(work, program) = &mut self.stage
+            && let Some(written) = work.step(&mut around.get_mut::<Storage>().files)
+        {
+            let program = program.clone();
+            if let Err(why) = written {
+                self.warn(around, &why);
+            }
+            return Ok(Some(program));
+        }
+        Ok(None)
+    }
+
+    fn read(&self, around: &mut Around) -> Result<Stage, Trouble> {
+        let (path, most) = match self.is_at_code {
+            true => (code_path_of(&self.digest), around.spare_bytes() / 2),
+            false => (path_of(&self.digest), PROGRAM_BYTES_MAX),
+        };
+        let (now, storage) = (around.now(), around.get_mut::<Storage>());
+        let work = match storage.is_preparing() {
+            true => Err("the disk is not ready".into()),
+            false => FileWork::read(&mut storage.files, &path, Act::Send, most),
+        };
+        match work {
+            Err(_) if now.since(self.began) < PATIENCE => Ok(Stage::Waiting(now + AGAIN)),
+            work => work.map(Stage::Reading),
+        }
+    }
+
+    fn check(&self, around: &mut Around, bytes: Vec<u8>) -> Stage {
+        let (digest, key) = (self.digest, self.key.filter(|_| self.is_at_code));
+        let checked = around.start_job(Order::long(CHECK), move || -> Checked {
+            if let Some(key) = key {
+                let code = key
+                    .verify(&bytes)
+                    .ok_or("not from this node and compiler")?;
+                return Ok((Program::of_trusted(code)?, None));
+            }
+            let file = Hashed::new(&bytes);
+            match file.digest() == digest {
+                true => Program::of(file),
+                false => Err("the image is damaged on the disk; pull it again".into()),
+            }
+        });
+        checked.map_or(Stage::Waiting(around.now() + AGAIN), Stage::Checking)
+    }
+
+    fn keep(&self, around: &mut Around, program: &Program, mut code: Vec<u8>) -> Option<FileWork> {
+        let text = format_args!(
+            "compiled {} to {} bytes",
+            Hex(&self.digest[..SHOWN_BYTES]),
+            code.len()
+        );
+        around.note(Level::Info, "compiler", text);
+        let tag = self.key?.tag(&program.code()?);
+        code.try_reserve_exact(tag.len()).ok()?;
+        code.extend(tag);
+        let files = &mut around.get_mut::<Storage>().files;
+        let work = FileWork::write(files, &code_path_of(&self.digest), Act::Receive, code);
+        work.inspect_err(|why| self.warn(around, why)).ok()
+    }
+
+    /// The program runs without its kept code, too.
+    fn warn(&self, around: &mut Around, why: &str) {
+        let text = format_args!("kept code of {}: {why}", Hex(&self.digest[..SHOWN_BYTES]));
+        around.note(Level::Warn, "compiler", text);
     }
 
     pub fn next_deadline(&self) -> Option<Instant> {
         match &self.stage {
             Stage::Waiting(at) => Some(*at),
             // The disk's answer is news by itself.
-            Stage::Reading(_) => None,
+            Stage::Reading(_) | Stage::Keeping(..) => None,
             Stage::Checking(answer) => answer.has_come().then_some(Instant::ZERO),
         }
     }

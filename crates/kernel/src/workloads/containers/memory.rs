@@ -6,6 +6,7 @@
 use super::Containers;
 use super::container::{Container, State};
 use super::images::{Image, Images};
+use super::secrets::Secret;
 use super::settings::{Restart, Settings};
 use crate::base::digest::{Digest, Hex, parse_hex};
 use crate::base::fixed::Text;
@@ -83,7 +84,7 @@ impl Containers {
                 // The next disk has its own images and secrets; what runs goes on.
                 if core::mem::take(&mut self.memory.is_known) {
                     self.images = Images::default();
-                    self.secrets.0.clear();
+                    self.secrets.all.clear();
                     self.memory.is_changed = !self.all.is_empty();
                 }
                 return;
@@ -132,8 +133,13 @@ impl Containers {
             let Image { name, digest, size } = image;
             text += &format!("image\n{name}\n{}\n{size}{ENTRY_END}", Hex(digest));
         }
-        for (name, value) in &self.secrets.0 {
-            text += &format!("secret\n{name}\n{}{ENTRY_END}", Hex(value));
+        for (name, secret) in &self.secrets.all {
+            let kind = if secret.is_encrypted {
+                "sealed"
+            } else {
+                "secret"
+            };
+            text += &format!("{kind}\n{name}\n{}{ENTRY_END}", Hex(&secret.bytes));
         }
         for container in self
             .all
@@ -165,10 +171,14 @@ impl Containers {
                         let _ = self.images.set(Image { name, digest, size });
                     }
                 }
-                ["secret", name, digits] => {
+                [kind @ ("secret" | "sealed"), name, digits] => {
                     let mut value = alloc::vec![0; digits.len() / 2];
                     if digits.is_empty() || parse_hex(digits, &mut value).is_some() {
-                        self.secrets.0.insert(name.into(), value);
+                        let secret = Secret {
+                            bytes: value,
+                            is_encrypted: kind == "sealed",
+                        };
+                        self.secrets.all.insert(name.into(), secret);
                     }
                 }
                 ["container", state, ending, image, digest, ref words @ ..] => {

@@ -5,17 +5,21 @@
 //!
 //! Limits: `CONTAINERS_MAX`; a part of the heap for all interpreted programs, and of the other memory for compiled ones.
 
+mod apply;
 mod commands;
 #[cfg(target_os = "none")]
 mod compiler;
 pub mod compose;
 mod container;
+mod disk_key;
+mod docker;
 mod handler;
 mod image_commands;
 mod images;
 mod interpreted;
 mod links;
 mod loader;
+mod login;
 mod logs;
 mod memory;
 mod meter;
@@ -40,6 +44,7 @@ mod service_commands;
 mod settings;
 #[cfg(target_os = "none")]
 mod slices;
+mod tenants;
 mod turn;
 mod volume;
 mod volumes;
@@ -81,6 +86,7 @@ pub const ENTRY: Entry = Entry {
         service_commands::ROWS,
         pods::ROWS,
         secrets::ROWS,
+        docker::ROWS,
     ],
     limits: &[OWN, images::OWN, volumes::OWN, pods::OWN, secrets::OWN],
     logs: &[LOG],
@@ -120,6 +126,7 @@ pub struct Containers {
     all: Vec<Container>,
     images: Images,
     secrets: Secrets,
+    leases: Vec<tenants::Lease>,
     /// Programs and secrets that came by HTTP and have no name yet, with the number of their request.
     pub uploads: Vec<(usize, Vec<u8>)>,
     /// Answers of `containers serve` with their paths, until the web server takes them in the same tick.
@@ -147,6 +154,7 @@ impl Containers {
             all: Vec::new(),
             images: Images::default(),
             secrets: Secrets::default(),
+            leases: Vec::new(),
             uploads: Vec::new(),
             served: Vec::new(),
             volumes: Volumes::new((around.memory().heap_bytes / HEAP_OVER_VOLUME) as usize),

@@ -87,18 +87,23 @@ struct Inside {
     memory_bytes_max: usize,
 }
 
+/// A program, and its code if the compiler has just made it.
+type WithCode = (Program, Option<Vec<u8>>);
+
 impl Program {
     /// Of a module, or of code that is trusted; `None` for a module without a compiler.
-    pub fn new(file: Hashed<'_>) -> Option<Result<Self, Trouble>> {
+    pub fn new(file: Hashed<'_>) -> Option<Result<WithCode, Trouble>> {
         Some(match sections::check(file.bytes()) {
-            _ if file.bytes().starts_with(MAGIC) => trusted(file).and_then(Self::of_trusted),
+            _ if file.bytes().starts_with(MAGIC) => {
+                trusted(file).and_then(|it| Ok((Self::of_trusted(it)?, None)))
+            }
             Ok(()) => compiler::compile(file.bytes())?
-                .and_then(|code| Self::of_trusted(Hashed::new(&code))),
+                .and_then(|code| Ok((Self::of_trusted(Hashed::new(&code))?, Some(code)))),
             Err(trouble) => Err(trouble),
         })
     }
 
-    fn of_trusted(code: Hashed<'_>) -> Result<Self, Trouble> {
+    pub fn of_trusted(code: Hashed<'_>) -> Result<Self, Trouble> {
         let program = Self::load((&LINKER, STACK_BYTES), code, &code.digest());
         program.map_err(|error| error.to_string())
     }

@@ -42,14 +42,9 @@ pub const CHANGEABLE: &[&str] = &["--memory", "--cpu", "--disk", "--bandwidth", 
 impl Settings {
     /// Follows the options that stand there, of those that are allowed.
     pub fn change(&mut self, words: &[&str], allowed: &[&str]) -> Result<(), Failure> {
-        let mut words = words.iter().copied();
+        let words = super::docker::translate(words);
+        let mut words = words.iter().map(String::as_str);
         while let Some(option) = words.next() {
-            let option = match option {
-                "-p" => "--port",
-                "-e" => "--env",
-                "-v" => "--volume",
-                other => other,
-            };
             if !allowed.contains(&option) {
                 let known: Vec<&str> = allowed.iter().copied().filter(|it| *it != "--").collect();
                 let more = match known.len() == allowed.len() {
@@ -111,13 +106,18 @@ impl Settings {
             add("--handler", "cgi".into());
         }
         for (option, bytes) in [
-            ("--memory", Some(self.memory_bytes as u64)),
+            (
+                "--memory",
+                Some(self.memory_bytes as u64).filter(|it| *it > 0),
+            ),
             ("--disk", self.disk_bytes),
             ("--bandwidth", self.network_bytes_per_s),
         ] {
             match bytes {
-                None | Some(0) => {}
-                Some(bytes) if bytes % 1024 == 0 => add(option, format!("{}K", bytes / 1024)),
+                None => {}
+                Some(bytes) if bytes > 0 && bytes % 1024 == 0 => {
+                    add(option, format!("{}K", bytes / 1024))
+                }
                 Some(bytes) => add(option, bytes.to_string()),
             }
         }
@@ -137,7 +137,7 @@ impl Settings {
         match option {
             "--name" => self.name = name::parse(value)?,
             "--pod" => self.pod = Some(name::parse(value)?),
-            "--tenant" => self.tenant = Tenant::parse(value)?,
+            "--tenant" => self.tenant = Tenant::parse(value).filter(|it| !it.is_leased())?,
             "--project" => self.project = Some(value.into()),
             "--connect" => self.destinations.push(Destination::parse(value)?),
             "--secret" => {
@@ -171,6 +171,7 @@ impl Settings {
             }
             "--memory" => self.memory_bytes = usize::try_from(parse_size(value)?).ok()?,
             "--disk" if value == "none" => self.disk_bytes = None,
+            "--disk" if value == "0" => self.disk_bytes = Some(0),
             "--disk" => self.disk_bytes = Some(parse_size(value)?),
             "--bandwidth" if value == "none" => self.network_bytes_per_s = None,
             "--bandwidth" => self.network_bytes_per_s = Some(parse_size(value)?),
@@ -196,7 +197,11 @@ fn parse_port(word: &str) -> Option<u16> {
 }
 
 fn parse_size(word: &str) -> Option<u64> {
-    let bytes = Quantity::parse(word, Unit::Bytes)?.whole();
+    let parse = |word: &str| Quantity::parse(word, Unit::Bytes);
+    // Docker writes 32m.
+    let bytes = parse(word)
+        .or_else(|| parse(&word.to_ascii_uppercase()))?
+        .whole();
     bytes.filter(|bytes| *bytes > 0)
 }
 
@@ -206,7 +211,7 @@ fn expected(option: &str) -> &'static str {
         "--port" => "a port of this node and maybe one of the container, such as 8081:80",
         "--expose" => "another port of the container, such as 6379",
         "--connect" => "a host and a port, such as db.example:5432",
-        "--tenant" => "the number of a tenant, such as 1",
+        "--tenant" => "the number of a tenant, from 1 to 63",
         "--bandwidth" => "bytes per second, such as 1M",
         "--handler" => "cgi",
         "--env" => "a variable, such as LANG=en",

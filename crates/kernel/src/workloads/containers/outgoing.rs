@@ -1,9 +1,9 @@
 //! Connections that programs open: in their pod, or as `--connect` allows.
 
+use super::Containers;
 use super::container::{Body, Container, State};
 use super::links::Link;
 use super::pipe::Pipe;
-use super::{Containers, rights};
 use crate::base::log::Level;
 use crate::base::time::{Duration, Instant};
 use crate::net::dns;
@@ -164,23 +164,23 @@ impl Containers {
         let now = around.now();
         let Container {
             settings, outgoing, ..
-        } = &mut self.all[from];
+        } = &self.all[from];
         let is_listed = settings.destinations.iter().any(|it| {
             let address = it.address().or(outgoing.resolved.get(&it.host).copied());
             (address, it.port) == (Some(to.address), to.port)
         });
         let allowed = match is_listed {
-            true => rights::check_destination(around, settings, to),
+            true => self.all[from].check_destination(around, to),
             false => Err(format!("connection denied; allow it with --connect {to}")),
         };
         if let Err(why) = allowed {
             self.counters.connections_denied += 1;
-            outgoing.held_until = Some(now + PENALTY);
             around.note(
                 Level::Warn,
                 "containers",
                 format_args!("{}: {why}", settings.owner()),
             );
+            self.all[from].outgoing.held_until = Some(now + PENALTY);
             return Err(Errno::Access);
         }
         let mut opened = Err(ConnectError::Full);

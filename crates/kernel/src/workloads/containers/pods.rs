@@ -11,6 +11,7 @@ use super::image_commands::LIMIT;
 use super::settings::Settings;
 use crate::base::metric::Usage;
 use crate::base::report::Report;
+use crate::base::tenant::Tenant;
 use crate::subsystem::*;
 use crate::workloads::name::Name;
 use alloc::collections::BTreeSet;
@@ -45,6 +46,9 @@ impl Settings {
 
     /// Why the two cannot be in one pod.
     fn conflict_with(&self, other: &Self) -> Option<String> {
+        if self.tenant != other.tenant && other.tenant == Tenant::KERNEL {
+            return Some("has a tenant of its own; leave out --tenant".into());
+        }
         if self.tenant != other.tenant {
             return Some(format!(
                 "belongs to tenant {0}; use --tenant {0}",
@@ -131,7 +135,7 @@ fn list(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failur
         let names: Vec<&str> = members().map(|it| it.settings.name.as_str()).collect();
         let ready = members().filter(|it| it.state == State::Running && it.probes.is_ready());
         table.row(cells! {
-            pod, members().next().map(|it| it.settings.tenant.index()),
+            pod, members().map(|it| it.tenant().index()).find(|it| *it > 0),
             format!("{}/{}", ready.count(), names.len()).as_str(),
             members().map(|it| it.restarts).sum::<u32>(),
             members().map(|it| it.memory_bytes).sum::<usize>(), names.join(" ").as_str()

@@ -1,6 +1,6 @@
 //! A probe as it is typed, such as `--liveness /health,period=5s`.
 
-use crate::base::quantity::parse_span;
+use super::docker::parse_duration;
 use crate::base::time::Duration;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -92,7 +92,7 @@ impl ProbeSettings {
         };
         for part in parts {
             let (key, value) = part.split_once('=')?;
-            let span = |least| parse_span(value).filter(|it| (least..=SPAN_MAX).contains(it));
+            let span = |least| parse_duration(value).filter(|it| (least..=SPAN_MAX).contains(it));
             match key {
                 "port" => settings.port = Some(value.parse().ok()?),
                 "delay" => settings.delay = span(Duration::ZERO)?,

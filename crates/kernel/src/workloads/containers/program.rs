@@ -17,6 +17,7 @@ use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::String;
 use alloc::sync::Arc;
+use alloc::vec::Vec;
 
 /// About what a slice takes.
 pub(super) const SLICE: Duration = Duration::from_millis(2);
@@ -77,21 +78,29 @@ impl Program {
 
     /// Compiles it if this node has the compiler, which takes a while.
     pub fn new(bytes: &[u8]) -> Result<Self, Trouble> {
-        Self::of(Hashed::new(bytes))
+        Self::of(Hashed::new(bytes)).map(|(program, _)| program)
     }
 
-    /// The same for a caller that needs the digest, too.
-    pub fn of(file: Hashed<'_>) -> Result<Self, Trouble> {
+    /// The same for a caller that needs the digest, too, and the code if the compiler has made some.
+    pub fn of(file: Hashed<'_>) -> Result<(Self, Option<Vec<u8>>), Trouble> {
         let bytes = file.bytes();
-        let interpret = || Ok(Self(Arc::new(interpreted::Program::new(bytes)?)));
+        let interpret = || Ok((Self(Arc::new(interpreted::Program::new(bytes)?)), None));
         #[cfg(target_os = "none")]
         match native::Program::new(file) {
-            Some(Ok(program)) => return Ok(Self(Arc::new(program))),
+            Some(Ok((program, code))) => return Ok((Self(Arc::new(program)), code)),
             // A program that is too large for the compiler can still run.
             Some(Err(trouble)) => return interpret().map_err(|_: Trouble| trouble),
             None => {}
         }
         interpret()
+    }
+
+    /// Of code that the trusted compiler is known to have made.
+    pub(super) fn of_trusted(code: Hashed<'_>) -> Result<Self, Trouble> {
+        #[cfg(target_os = "none")]
+        return Ok(Self(Arc::new(native::Program::of_trusted(code)?)));
+        #[cfg(not(target_os = "none"))]
+        Err(format!("{} cannot run here", Hex(&code.digest())))
     }
 
     /// Which engine runs it.
@@ -124,7 +133,12 @@ impl Program {
 
     /// An HTTP server at the world's ports that runs the program once for each request.
     pub fn serve(&self, world: World, memory_bytes: usize) -> Result<Instance, Trouble> {
-        let handler = Handler::new(self.0.start(world, memory_bytes)?);
+        let spare = memory_bytes.saturating_sub(self.memory_bytes());
+        let buffers = Handler::buffer_bytes(spare);
+        let handler = Handler::new(
+            self.0.start(world, memory_bytes - buffers.min(spare))?,
+            buffers,
+        );
         Ok(Instance(Kind::Handler(Box::new(handler))))
     }
 }

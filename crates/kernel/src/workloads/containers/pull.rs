@@ -4,6 +4,7 @@ use super::Containers;
 use super::commands::is_file;
 use super::image_commands::{LIMIT, keep, name_of, read, tell};
 use super::images::{FOLDER, Image, ImageName, path_of, stem};
+use super::login;
 use super::registry::{self, EMPTY, INDEX, MANIFEST, MANIFEST_BYTES_MAX, Pointer, Reference};
 use crate::base::capability::Capability;
 use crate::base::digest::{Digest, Hex, sha256};
@@ -25,7 +26,7 @@ pub const ROWS: Rows = &[more(
     "containers",
     actions! {
         "pull" [required("SOURCE", Word::File), optional("IMAGE", Word::Text), any_number_of("OPTION", Word::Text)]
-            "store a program from a registry, another node, a URL or a file as an image; --token SECRET logs in",
+            "store a program from a registry, another node, a URL or a file as an image; --token SECRET or --login SECRET logs in",
             ADMINISTER_FROM_FILE, change(pull);
         "serve" [required("PATH", Word::Text)]
             "answer a request of another node for a manifest or a program", AUDIT, ask(serve);
@@ -38,28 +39,45 @@ pub struct Download {
     pub name: ImageName,
     /// Header lines of each request.
     pub headers: String,
+    /// The header line with a password, for a server that asks for it.
+    pub login: Option<String>,
 }
 
 fn pull(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
-    let (words, headers) = match call.arguments {
-        [words @ .., "--token", secret] => (words, authorization(around, secret)?),
-        words => (words, String::new()),
+    let secrets = &around.get::<Containers>().secrets;
+    let (words, headers, login) = match call.arguments {
+        [words @ .., "--token", name] => {
+            let line = login::bearer(secrets.get(name)?.trim_ascii());
+            let line =
+                line.ok_or("the secret is not a token: it has spaces or unprintable characters")?;
+            (words, line, None)
+        }
+        [words @ .., "--login", name] => {
+            let line = login::basic(secrets.get(name)?.trim_ascii());
+            (
+                words,
+                String::new(),
+                Some(line.ok_or("the secret is not USER:PASSWORD")?),
+            )
+        }
+        words => (words, String::new(), None),
     };
     let (source, name): (Box<str>, _) = match *words {
         [source] => (source.into(), None),
         [source, name] if !name.starts_with('-') => (source.into(), Some(name)),
         _ => {
             return Err(Failure::malformed(format_args!(
-                "expected SOURCE [IMAGE] [--token SECRET]"
+                "expected SOURCE [IMAGE] [--token SECRET | --login SECRET]"
             )));
         }
     };
     let reference = Reference::parse(&source).filter(|_| !is_file(&source));
     let usual = reference.as_ref().map_or(stem(&source), |it| &it.name);
-    let download = Download {
+    let mut download = Download {
         subject: call.subject,
         name: name_of(name.unwrap_or(usual))?,
         headers,
+        login,
     };
     Ok(Then::wait(FETCH_LIMIT, async move |mut cx| {
         let image = if let Some(reference) = reference {
@@ -76,20 +94,9 @@ fn pull(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Fa
     }))
 }
 
-fn authorization(around: &Around, secret: &str) -> Result<String, Failure> {
-    let token = around.get::<Containers>().secrets.get(secret)?.trim_ascii();
-    match token.iter().all(u8::is_ascii_graphic) {
-        true => Ok(format!(
-            "Authorization: Bearer {}\r\n",
-            String::from_utf8_lossy(token)
-        )),
-        false => Err("the secret is not a token: it has spaces or unprintable characters".into()),
-    }
-}
-
 impl Download {
     /// Stores the module of an artefact, if everything has the digest that it is named by.
-    pub async fn pull(self, cx: &mut Cx, reference: &Reference) -> Result<Image, Failure> {
+    pub async fn pull(mut self, cx: &mut Cx, reference: &Reference) -> Result<Image, Failure> {
         let mut pointer = self.manifest(cx, reference, reference.digest).await?;
         if let Pointer::Manifest(digest) = pointer {
             pointer = self.manifest(cx, reference, Some(digest)).await?;
@@ -109,7 +116,7 @@ impl Download {
     }
 
     async fn manifest(
-        &self,
+        &mut self,
         cx: &mut Cx,
         reference: &Reference,
         digest: Option<Digest>,
@@ -129,7 +136,7 @@ impl Download {
     }
 
     /// The body goes through a file, so a server cannot fill the memory.
-    async fn fetch(&self, cx: &mut Cx, url: &str, accept: &str) -> Result<Vec<u8>, Failure> {
+    async fn fetch(&mut self, cx: &mut Cx, url: &str, accept: &str) -> Result<Vec<u8>, Failure> {
         let allowed = cx.with(|around, _| may_use(Capability::Net, self.subject, around));
         allowed.ok_or("fetching an image needs NET, which you may not use; see cap list")?;
         let refused = |reason| Failure::malformed(format_args!("\"{url}\": {reason}"));
@@ -137,8 +144,18 @@ impl Download {
         // It is there after the first time.
         let _ = files::perform(cx, FOLDER, Act::MakeDirectory).await;
         let part = format!("{FOLDER}/{}.part", self.name.replace(['/', ':'], "-"));
-        let wish = files::wish(&part, Act::Receive)?;
-        let fetched = get(cx, url, Some(wish), &format!("{}{accept}", self.headers)).await?;
+        let mut has_logged_in = false;
+        let fetched = loop {
+            let wish = Some(files::wish(&part, Act::Receive)?);
+            let fetched = get(cx, url.clone(), wish, &format!("{}{accept}", self.headers)).await?;
+            let (Some(challenge), false) = (&fetched.challenge, has_logged_in) else {
+                break fetched;
+            };
+            match login::answer(cx, &url, challenge, self.login.as_deref()).await? {
+                Some(line) => (self.headers, has_logged_in) = (line, true),
+                None => break fetched,
+            }
+        };
         if let Some(Err(error)) = fetched.result() {
             return Err(report::failure(error, &fetched).into());
         }

@@ -5,7 +5,6 @@
 
 use super::container::{Body, Container, State};
 use super::program::Trouble;
-use super::settings::Settings;
 use crate::base::capability::{Asked, Capability, CapabilitySet};
 use crate::base::subject::Subject;
 use crate::drivers::handlers::Resource;
@@ -21,10 +20,10 @@ pub type Checked = (u64, CapabilitySet);
 
 impl Container {
     pub fn check_rights(&mut self, around: &mut Around) -> Result<(), Trouble> {
+        self.checked = Some(self.rights(around));
         let settings = &self.settings;
-        self.checked = Some(current(around, settings));
         for port in &settings.ports {
-            let held = check_capability(around, settings, Capability::Net, Some(*port));
+            let held = self.check_capability(around, Capability::Net, Some(*port));
             held.map_err(|why| format!("port {port}: {why}"))?;
         }
         for (name, _) in &self.volumes {
@@ -34,14 +33,14 @@ impl Container {
                 (Capability::DiskRead, Verb::Read),
                 (Capability::DiskWrite, Verb::Write),
             ] {
-                let held = check_capability(around, settings, capability, None);
+                let held = self.check_capability(around, capability, None);
                 held.map_err(|why| format!("volume {name}: {why}"))?;
-                check_policy(around, settings, verb, Object::new(Class::File, &folder))?;
+                self.check_policy(around, verb, Object::new(Class::File, &folder))?;
             }
         }
         let mut secrets = settings.secrets.iter();
         secrets.try_for_each(|name| {
-            check_policy(around, settings, Verb::Read, Object::new(Class::Key, name))
+            self.check_policy(around, Verb::Read, Object::new(Class::Key, name))
         })
     }
 
@@ -52,71 +51,70 @@ impl Container {
         // Those that wait cost nothing here.
         if is_here
             && self.due.is_some_and(|due| due <= now)
-            && self.checked != Some(current(around, &self.settings))
+            && self.checked != Some(self.rights(around))
             && let Err(why) = self.check_rights(around)
         {
             self.end(now, State::Failed, format_args!("{why}"));
         }
     }
-}
 
-pub fn check_destination(
-    around: &mut Around,
-    settings: &Settings,
-    to: Endpoint,
-) -> Result<(), Trouble> {
-    let held = check_capability(around, settings, Capability::Net, Some(to.port));
-    held.map_err(|why| format!("connection to {to}: {why}"))?;
-    let address = to.address.to_string();
-    check_policy(
-        around,
-        settings,
-        Verb::Connect,
-        Object::new(Class::Network, &address),
-    )
-}
+    pub fn check_destination(&self, around: &mut Around, to: Endpoint) -> Result<(), Trouble> {
+        let held = self.check_capability(around, Capability::Net, Some(to.port));
+        held.map_err(|why| format!("connection to {to}: {why}"))?;
+        let address = to.address.to_string();
+        self.check_policy(around, Verb::Connect, Object::new(Class::Network, &address))
+    }
 
-/// What all files of the container may take: `--disk`, or the tenant's quota if that is less.
-pub fn disk_bytes_max(around: &Around, settings: &Settings) -> usize {
-    let mut quotas = around.handlers.quotas(settings.tenant);
-    let quota = quotas.find(|it| it.resource == Resource::BlockSpace);
-    let limits = quota
-        .and_then(|it| it.limit)
-        .into_iter()
-        .chain(settings.disk_bytes);
-    limits.min().map_or(usize::MAX, |bytes| bytes as usize)
-}
+    /// What all files of the container may take: `--disk`, or the tenant's quota if that is less.
+    pub fn disk_bytes_max(&self, around: &Around) -> usize {
+        let mut quotas = around.handlers.quotas(self.tenant());
+        let quota = quotas.find(|it| it.resource == Resource::BlockSpace);
+        let limits = quota
+            .and_then(|it| it.limit)
+            .into_iter()
+            .chain(self.settings.disk_bytes);
+        limits.min().map_or(usize::MAX, |bytes| bytes as usize)
+    }
 
-fn current(around: &Around, settings: &Settings) -> Checked {
-    let held = around
-        .handlers
-        .grants()
-        .held(Subject::Tenant(settings.tenant));
-    (around.get::<Security>().policy.epoch(), held)
-}
+    fn rights(&self, around: &Around) -> Checked {
+        let held = around
+            .handlers
+            .grants()
+            .held(Subject::Tenant(self.tenant()));
+        (around.get::<Security>().policy.epoch(), held)
+    }
 
-fn check_capability(
-    around: &mut Around,
-    settings: &Settings,
-    capability: Capability,
-    port: Option<u16>,
-) -> Result<(), Trouble> {
-    let asked = Asked {
-        port,
-        ..Asked::of(Subject::Tenant(settings.tenant), capability)
-    };
-    around.with(|security: &mut Security, around| {
-        security.check_capability(around.now(), &mut around.handlers, &asked, settings.owner())
-    })
-}
+    fn check_capability(
+        &self,
+        around: &mut Around,
+        capability: Capability,
+        port: Option<u16>,
+    ) -> Result<(), Trouble> {
+        let asked = Asked {
+            port,
+            ..Asked::of(Subject::Tenant(self.tenant()), capability)
+        };
+        around.with(|security: &mut Security, around| {
+            security.check_capability(
+                around.now(),
+                &mut around.handlers,
+                &asked,
+                self.settings.owner(),
+            )
+        })
+    }
 
-fn check_policy(
-    around: &mut Around,
-    settings: &Settings,
-    verb: Verb,
-    object: Object<'_>,
-) -> Result<(), Trouble> {
-    let (now, subject) = (around.now(), Subject::Tenant(settings.tenant));
-    let security = around.get_mut::<Security>();
-    security.check_access(now, subject, (verb, &object), settings.owner())
+    fn check_policy(
+        &self,
+        around: &mut Around,
+        verb: Verb,
+        object: Object<'_>,
+    ) -> Result<(), Trouble> {
+        let (now, subject) = (around.now(), Subject::Tenant(self.tenant()));
+        let security = around.get_mut::<Security>();
+        // An administrator has given a pod what its options name, so its own tenant needs no rule that allows it.
+        let is_given = self.lease.is_some() && !security.policy.has_denial(subject, verb, &object);
+        let subject = if is_given { Subject::KERNEL } else { subject };
+        security.check_access(now, subject, (verb, &object), self.settings.owner())
+    }
 }

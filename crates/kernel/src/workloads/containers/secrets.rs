@@ -5,6 +5,7 @@
 //! Limits: `CONTAINER_SECRETS_MAX`, each of `SECRET_BYTES_MAX`.
 
 use super::Containers;
+use super::disk_key::{DiskKey, KeySearch};
 use super::image_commands::{LIMIT, REQUEST, remembered, take_upload};
 use super::memory::KEPT_BYTES_MAX;
 use super::program::Trouble;
@@ -42,12 +43,38 @@ pub const ROWS: Rows = &[more(
 )];
 
 #[derive(Default)]
-pub struct Secrets(pub BTreeMap<String, Vec<u8>>);
+pub struct Secrets {
+    pub all: BTreeMap<String, Secret>,
+    pub key: KeySearch,
+}
+
+/// As the disk has it.
+pub struct Secret {
+    pub bytes: Vec<u8>,
+    pub is_encrypted: bool,
+}
 
 impl Secrets {
-    pub fn get(&self, name: &str) -> Result<&[u8], Trouble> {
-        let value = self.0.get(name).map(Vec::as_slice);
-        value.ok_or_else(|| format!("no secret is called {name}; see containers secrets"))
+    fn key_of(&self, name: &str) -> Option<DiskKey> {
+        Some(self.key.key()?.derive(b"secret").derive(name.as_bytes()))
+    }
+
+    fn find(&self, name: &str) -> Result<&Secret, Trouble> {
+        let secret = self.all.get(name);
+        secret.ok_or_else(|| format!("no secret is called {name}; see containers secrets"))
+    }
+
+    pub fn get(&self, name: &str) -> Result<Vec<u8>, Trouble> {
+        let secret = self.find(name)?;
+        let value = match secret.is_encrypted {
+            true => self.key_of(name).and_then(|key| key.decrypt(&secret.bytes)),
+            false => Some(secret.bytes.clone()),
+        };
+        value.ok_or_else(|| {
+            format!(
+                "cannot decrypt the secret {name}; boot with its TPM or disk-key, or store it again"
+            )
+        })
     }
 
     /// Copies them into the program's own files, which exist only in memory.
@@ -63,13 +90,13 @@ impl Secrets {
         let run = create(NodeId::ROOT, "run", Content::Directory(BTreeMap::new()))?;
         let folder = create(run, "secrets", Content::Directory(BTreeMap::new()))?;
         for name in names {
-            create(folder, name, Content::File(self.get(name)?.into()))?;
+            create(folder, name, Content::File(self.get(name)?))?;
         }
         Ok(())
     }
 
     pub fn usage(&self) -> Usage {
-        usage!(CONTAINER_SECRETS_MAX, used: self.0.len())
+        usage!(CONTAINER_SECRETS_MAX, used: self.all.len())
     }
 }
 
@@ -81,10 +108,16 @@ impl Containers {
     }
 
     fn set_secret(&mut self, name: &str, value: Vec<u8>) -> Result<(), &'static str> {
-        let old = self.secrets.0.insert(name.into(), value);
-        if self.secrets.0.len() > CONTAINER_SECRETS_MAX || self.kept_text().len() > KEPT_BYTES_MAX {
-            self.secrets.0.remove(name);
-            self.secrets.0.extend(old.map(|old| (name.into(), old)));
+        let encrypted = self.secrets.key_of(name).map(|key| key.encrypt(&value));
+        let secret = Secret {
+            is_encrypted: encrypted.is_some(),
+            bytes: encrypted.unwrap_or(value),
+        };
+        let old = self.secrets.all.insert(name.into(), secret);
+        if self.secrets.all.len() > CONTAINER_SECRETS_MAX || self.kept_text().len() > KEPT_BYTES_MAX
+        {
+            self.secrets.all.remove(name);
+            self.secrets.all.extend(old.map(|old| (name.into(), old)));
             self.counters.refused += 1;
             return Err("no room for the secret; remove another one");
         }
@@ -95,10 +128,11 @@ impl Containers {
 
 fn list(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
     let containers = around.get::<Containers>();
-    let mut table = report.table("secrets", &["secret", "used_by"]);
-    for name in containers.secrets.0.keys() {
+    let mut table = report.table("secrets", &["secret", "encrypted", "used_by"]);
+    for (name, secret) in &containers.secrets.all {
         let users: Vec<&str> = containers.secret_users(name).collect();
-        table.row(cells! { name.as_str(), users.join(" ").as_str() });
+        let encrypted = if secret.is_encrypted { "yes" } else { "no" };
+        table.row(cells! { name.as_str(), encrypted, users.join(" ").as_str() });
     }
     Ok(())
 }
@@ -132,27 +166,38 @@ fn receive(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then,
 }
 
 async fn store(cx: &mut Cx, name: &str, value: Vec<u8>) -> Result<(), Failure> {
-    cx.until(files::is_ready).await;
+    cx.with(|around, _| around.with(|it: &mut Containers, around| it.secrets.key.begin(around)));
+    let is_ready = |around: &Around| {
+        files::is_ready(around) && !around.get::<Containers>().secrets.key.is_pending()
+    };
+    cx.until(is_ready).await;
     cx.with(|around, _| {
         let logs = around.get::<Storage>().home.logs();
         logs.ok_or("no disk is formatted for RayOS; see storage format")?;
+        if around.get::<Containers>().secrets.key.is_pending() {
+            return Err("the TPM has not answered yet; try again");
+        }
         around.get_mut::<Containers>().set_secret(name, value)
     })?;
     remembered(cx).await;
-    cx.say(format_args!("stored secret {name}"));
+    let how = match cx.with(|around, _| around.get::<Containers>().secrets.key.key()) {
+        Some(_) => "",
+        None => " unencrypted; encryption needs a TPM or the setting disk-key",
+    };
+    cx.say(format_args!("stored secret {name}{how}"));
     Ok(())
 }
 
 fn remove(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
     let name = name_of(call)?;
     let containers = around.get_mut::<Containers>();
-    containers.secrets.get(&name)?;
+    containers.secrets.find(&name)?;
     if let Some(user) = containers.secret_users(&name).next() {
         return Err(Failure::new(format_args!(
             "{name} is used by the container {user}; remove that first"
         )));
     }
-    containers.secrets.0.remove(name.as_str());
+    containers.secrets.all.remove(name.as_str());
     containers.memory.is_changed = true;
     Ok(Then::wait(LIMIT, async move |mut cx| {
         remembered(&mut cx).await;

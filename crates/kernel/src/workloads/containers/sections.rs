@@ -4,6 +4,9 @@ use super::program::Trouble;
 use alloc::format;
 
 const HEADER: &[u8] = b"\0asm\x01\0\0\0";
+const DATA: u8 = 11;
+/// Go writes up to 100,000 data segments. A file may have one for so many bytes, since only large nodes take large files.
+const BYTES_PER_SEGMENT: usize = 32;
 /// The sections that begin with a count, by their numbers, and what ordinary compilers stay far below.
 const MOST: [(u8, u32, &str); 8] = [
     (1, 10_000, "types"),
@@ -13,7 +16,7 @@ const MOST: [(u8, u32, &str); 8] = [
     (6, 10_000, "globals"),
     (7, 1_000, "exports"),
     (9, 10_000, "element segments"),
-    (11, 50_000, "data segments"),
+    (DATA, 50_000, "data segments"),
 ];
 
 /// The engine takes memory for each thing that is declared, and a few bytes declare many.
@@ -27,6 +30,7 @@ pub fn check(bytes: &[u8]) -> Result<(), Trouble> {
         if let Some((_, most, what)) = MOST.iter().find(|(other, ..)| other == id)
             && let Some((count, _)) = number(section)
             && count > *most
+            && (*id != DATA || count as usize > bytes.len() / BYTES_PER_SEGMENT)
         {
             return Err(format!("too many {what}: {count}; the limit is {most}"));
         }

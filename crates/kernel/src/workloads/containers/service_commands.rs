@@ -1,19 +1,15 @@
 //! `containers apply`, `health` and `exec`: services and programs beside them.
 
 use super::Containers;
-use super::commands::{begin, create, discard, ended, halt, resolve};
-use super::compose;
+use super::apply::apply;
+use super::commands::{create, ended};
 use super::container::State;
 use super::image_commands::{LIMIT, remembered};
-use super::settings::{Restart, Settings};
 use crate::base::fixed::Text;
 use crate::base::report::{Report, Value};
-use crate::storage::commands::files;
 use crate::subsystem::*;
 use crate::workloads::name::Name;
-use alloc::boxed::Box;
 use alloc::string::String;
-use alloc::vec::Vec;
 
 pub const ROWS: Rows = &[more(
     "containers",
@@ -25,105 +21,6 @@ pub const ROWS: Rows = &[more(
             "run a container's program once more beside it, with other arguments", ADMINISTER, change(exec);
     },
 )];
-
-fn apply(call: &Call<'_>, _: &mut Around, _: &mut Report) -> Result<Then, Failure> {
-    let path: Box<str> = call.text(0).unwrap_or_default().into();
-    let subject = call.subject;
-    Ok(Then::wait(LIMIT, async move |mut cx| {
-        let bytes = files::read_whole(&mut cx, &path, compose::FILE_BYTES_MAX).await?;
-        let about = |why: &str| Failure::new(format_args!("{path}: {why}"));
-        let text = String::from_utf8(bytes).map_err(|_| about("not a text file"))?;
-        let mut services = compose::parse(&text).map_err(|why| about(&why))?;
-        let project = path.trim_start_matches('/').to_ascii_lowercase();
-        // Nothing is stopped before all images and secrets are known to be there.
-        for service in &mut services {
-            service.project = Some(project.clone());
-            cx.with(|around, _| check_service(around.get(), service))?;
-            resolve(&mut cx, subject, service).await?;
-        }
-        // All that go do so first, because their ports may go to others.
-        let outdated = cx.with(|around, _| outdated(around.get(), &project, &services));
-        for name in &outdated {
-            halt(&mut cx, name).await;
-            discard(&mut cx, name).await?;
-            if services.iter().all(|it| it.name != *name) {
-                cx.say(format_args!("removed {name}"));
-            }
-        }
-        let mut failures = Vec::new();
-        // All are there before the first starts, so that it finds the volumes of its pod.
-        let added: Vec<_> =
-            cx.with(|around, _| services.iter().map(|it| add_missing(around, it)).collect());
-        for (service, added) in services.iter().zip(added) {
-            let name = &service.name;
-            let done = match added {
-                Ok(state) => bring_about(&mut cx, service, state).await,
-                Err(failure) => Err(failure),
-            };
-            match done {
-                Ok(_) if outdated.contains(name) => cx.say(format_args!("replaced {name}")),
-                Ok(done) => cx.say(format_args!("{done} {name}")),
-                Err(failure) => failures.push(alloc::format!("service {name}: {}", failure.text)),
-            }
-        }
-        match failures.is_empty() {
-            true => Ok(()),
-            false => Err(about(&failures.join("; "))),
-        }
-    }))
-}
-
-/// Are its secrets there, and does its name belong to no other file?
-fn check_service(containers: &Containers, service: &Settings) -> Result<(), Failure> {
-    for name in &service.secrets {
-        containers.secrets.get(name)?;
-    }
-    let known = containers
-        .listed()
-        .find(|it| it.settings.name == service.name);
-    match known.and_then(|it| it.settings.project.as_ref()) {
-        Some(other) if Some(other) != service.project.as_ref() => Err(Failure::new(format_args!(
-            "{} belongs to {other}; remove it first",
-            service.name
-        ))),
-        _ => Ok(()),
-    }
-}
-
-/// Containers that the file describes differently, or no longer.
-fn outdated(containers: &Containers, project: &str, services: &[Settings]) -> Vec<Name> {
-    let all = containers.listed().map(|it| &it.settings);
-    let outdated = all.filter(
-        |known| match services.iter().find(|it| it.name == known.name) {
-            Some(wanted) => wanted != *known,
-            None => known.project.as_deref() == Some(project),
-        },
-    );
-    outdated.map(|it| it.name.clone()).collect()
-}
-
-/// Gives the state of the service's container. Unlike with `run`, one that cannot start stays, and its policy tries again.
-fn add_missing(around: &mut Around, service: &Settings) -> Result<State, Failure> {
-    let now = around.now();
-    let containers = around.get_mut::<Containers>();
-    if containers.find(&service.name).is_err() {
-        containers.add(now, service.clone(), None)?;
-    }
-    Ok(containers.find(&service.name)?.state)
-}
-
-/// Has a service run, unless it is a job that is done; says what that took.
-async fn bring_about(
-    cx: &mut Cx,
-    service: &Settings,
-    state: State,
-) -> Result<&'static str, Failure> {
-    if state.is_alive() || (state, service.restart) == (State::Exited, Restart::Never) {
-        return Ok("unchanged");
-    }
-    begin(cx, &service.name).await?;
-    Ok("started")
-}
 
 fn health(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
     let (now, containers) = (around.now(), around.get::<Containers>());

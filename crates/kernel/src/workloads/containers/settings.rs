@@ -44,6 +44,7 @@ pub struct Settings {
     /// Its program, whatever the image is called by now.
     pub digest: Digest,
     pub pod: Option<Name>,
+    /// The kernel stands for a tenant of the pod's own.
     pub tenant: Tenant,
     /// The Compose file that it belongs to.
     pub project: Option<String>,
@@ -145,6 +146,18 @@ impl Settings {
             true => port.to_string(),
             false => format!("{port}:{inner}"),
         })
+    }
+
+    /// The environment as the program gets it. As in `.env` files, a value in double quotes may have escapes.
+    pub fn variables(&self) -> Vec<String> {
+        let unquoted = |variable: &str| {
+            let (name, value) = variable.split_once('=')?;
+            let value: String = serde_json::from_str(value).ok()?;
+            (!value.contains('\0')).then(|| format!("{name}={value}"))
+        };
+        let all = self.environment.iter();
+        all.map(|it| unquoted(it).unwrap_or_else(|| it.clone()))
+            .collect()
     }
 
     /// Its own name, or that of the container beside which it runs.

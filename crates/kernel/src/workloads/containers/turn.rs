@@ -4,7 +4,6 @@ use super::container::{Body, Container, Slice, State};
 use super::links::Outside;
 use super::loader::Loader;
 use super::program::{Instance, Program, SLICE, Trouble, end_slices, set_alone};
-use super::rights::disk_bytes_max;
 use super::secrets::Secrets;
 use super::{CONTAINERS_MAX, Containers};
 use crate::base::digest::Digest;
@@ -35,10 +34,10 @@ const CORE_AGAIN: Duration = Duration::from_millis(1);
 const PATIENCE: Duration = Duration::from_secs(60);
 
 impl Containers {
-    /// Does a container wait for its program, and nobody brings one? The compiler comes first.
+    /// Does a container wait for its program, and nobody brings one? The key and the compiler come first.
     fn is_loader_wanted(&self, around: &Around) -> bool {
         let is_wanted = self.loader.is_none() && self.all.iter().any(|it| it.lacks_program());
-        is_wanted && around.get::<Compiler>().is_settled()
+        is_wanted && !self.secrets.key.is_pending() && around.get::<Compiler>().is_settled()
     }
 
     /// Brings the programs that containers wait for, one after the other.
@@ -54,7 +53,13 @@ impl Containers {
             if let Some(program) = users.find_map(|it| it.program.clone()) {
                 return self.on_loaded(now, digest, &Ok(program));
             }
-            self.loader = Some(Loader::new(digest, now));
+            // The scheduler removes its images by itself, and would leave their code behind.
+            let key = self
+                .secrets
+                .key
+                .key()
+                .filter(|_| !first.settings.is_scheduled);
+            self.loader = Some(Loader::new(digest, around, key));
         }
         let result = self
             .loader
@@ -91,7 +96,8 @@ impl Containers {
             }
             if self.all[index].checked.is_none() {
                 self.all[index].volumes = self.volumes_of(&self.all[index].settings);
-                if let Err(why) = self.all[index].check_rights(around) {
+                let joined = self.join_tenant(index, around);
+                if let Err(why) = joined.and_then(|()| self.all[index].check_rights(around)) {
                     self.all[index].begin(now, Err(why));
                     continue;
                 }
@@ -241,9 +247,9 @@ impl Containers {
                 continue;
             }
             instance.world_mut().wall = around.clock;
-            instance.world_mut().files.bytes_max = disk_bytes_max(around, &container.settings);
+            instance.world_mut().files.bytes_max = container.disk_bytes_max(around);
             let order = Order {
-                tenant: container.settings.tenant,
+                tenant: container.tenant(),
                 priority: (!container.is_busy()).into(),
                 ..Order::usual(SLICE)
             };
@@ -329,7 +335,7 @@ fn instance(
     secrets: &Secrets,
 ) -> Result<Box<Instance>, Trouble> {
     let settings = &container.settings;
-    let mut environment = settings.environment.clone();
+    let mut environment = settings.variables();
     let ports = settings.listeners().count();
     if ports > 0 {
         environment.push(format!("LISTEN_FDS={ports}"));
@@ -340,7 +346,11 @@ fn instance(
         arguments,
         environment,
         ports,
-        file_bytes: FILE_BYTES,
+        file_bytes: if settings.disk_bytes == Some(0) {
+            0
+        } else {
+            FILE_BYTES
+        },
         mounts: container.mounts.clone(),
         seed: around.seed(),
         clock: around.machine.watch(),
@@ -357,6 +367,11 @@ fn instance(
 impl Subsystem for Containers {
     fn step(&mut self, around: &mut Around) {
         self.remember(around);
+        if !self.secrets.all.is_empty() || around.boot().config.compiler.is_some() {
+            self.secrets.key.begin(around);
+        }
+        self.secrets.key.step(around);
+        self.release_tenants(around);
         self.take_slices(around.now());
         self.keep_volumes(around);
         if self.all.is_empty() {
@@ -387,7 +402,10 @@ impl Subsystem for Containers {
     }
 
     fn next_deadline(&self, around: &Around) -> Option<Instant> {
-        if self.is_loader_wanted(around) || (self.memory.is_due() && !self.is_remembered(around)) {
+        if self.is_loader_wanted(around)
+            || self.secrets.key.is_due()
+            || (self.memory.is_due() && !self.is_remembered(around))
+        {
             return Some(Instant::ZERO);
         }
         let loader = self.loader.as_ref().and_then(Loader::next_deadline);

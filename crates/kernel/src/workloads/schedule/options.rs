@@ -41,6 +41,13 @@ impl Description {
                 _ if OPTIONS.contains(&word) => {
                     own.push((word.into(), words.next().unwrap_or_default().into()))
                 }
+                _ if word == "-d" => {}
+                _ if let Some((option, value)) = word.split_once('=') => {
+                    match OPTIONS.contains(&option) {
+                        true => own.push((option.into(), value.into())),
+                        false => others.push(word),
+                    }
+                }
                 _ => others.extend([word].into_iter().chain(words.next())),
             }
         }

@@ -13,6 +13,8 @@ pub struct Exchange {
     pub input: VecDeque<u8>,
     /// `None` once a write has failed: a part of a response must not pass for all of it.
     pub output: Option<Vec<u8>>,
+    /// What the container's memory has left for the output.
+    pub room_bytes: usize,
     /// Requests that the kernel has not counted yet.
     pub answered: u64,
     pub failed: u64,
@@ -22,6 +24,7 @@ impl Exchange {
     pub(super) const EMPTY: Self = Self {
         input: VecDeque::new(),
         output: Some(Vec::new()),
+        room_bytes: 0,
         answered: 0,
         failed: 0,
     };
@@ -35,9 +38,9 @@ impl Exchange {
     }
 
     pub(super) fn write(&mut self, bytes: &[u8]) -> Result<usize, Errno> {
-        let count = bytes.len();
+        let (count, most) = (bytes.len(), self.room_bytes.min(OUTPUT_BYTES_MAX));
         self.output
-            .take_if(|it| it.len() + count > OUTPUT_BYTES_MAX || it.try_reserve(count).is_err());
+            .take_if(|it| it.len() + count > most || it.try_reserve(count).is_err());
         let output = self.output.as_mut().ok_or(Errno::FileTooBig)?;
         output.extend_from_slice(bytes);
         Ok(count)

@@ -61,6 +61,7 @@ pub struct AnswerHead<'a> {
     pub reason: &'a str,
     pub content_type: Option<&'a str>,
     pub location: Option<&'a str>,
+    pub challenge: Option<&'a str>,
     pub retry_after: Option<Duration>,
     pub end: BodyEnd,
     /// Bytes of the head.
@@ -98,7 +99,7 @@ pub fn parse(bytes: &[u8]) -> Result<Option<AnswerHead<'_>>, BadAnswer> {
     };
     let status = parsed.code.ok_or(BadAnswer)?;
     let (mut content_type, mut location, mut retry_after) = (None, None, None);
-    let (mut body_length, mut is_chunked) = (None, false);
+    let (mut body_length, mut is_chunked, mut challenge) = (None, false, None);
     for header in parsed.headers.iter() {
         let text = core::str::from_utf8(header.value).ok().map(str::trim);
         let is = |name: &str| header.name.eq_ignore_ascii_case(name);
@@ -106,6 +107,8 @@ pub fn parse(bytes: &[u8]) -> Result<Option<AnswerHead<'_>>, BadAnswer> {
             content_type = text;
         } else if is("location") {
             location = text;
+        } else if is("www-authenticate") {
+            challenge = text;
         } else if is("retry-after") {
             // A date instead says no more than that there is a wait (RFC 9110, 10.2.3).
             let seconds = text.and_then(|text| text.parse().ok());
@@ -136,6 +139,7 @@ pub fn parse(bytes: &[u8]) -> Result<Option<AnswerHead<'_>>, BadAnswer> {
         reason: parsed.reason.unwrap_or_default(),
         content_type,
         location,
+        challenge,
         retry_after,
         end,
         length,

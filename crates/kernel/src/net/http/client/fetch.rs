@@ -55,6 +55,8 @@ pub struct Fetch {
     /// Where the body goes, when it is to be a file.
     file: Option<FileId>,
     refusal: Option<SinkError>,
+    /// `WWW-Authenticate` of a 401 from the server that was asked first.
+    pub challenge: Option<Box<str>>,
     facts: Fetched,
     head: Box<Vec<u8, HTTP_HEADER_BYTES_MAX>>,
     shown: Box<Vec<u8, HTTP_FETCH_SHOWN_BYTES>>,
@@ -71,6 +73,7 @@ impl Fetch {
             headers: String::new(),
             file: None,
             refusal: None,
+            challenge: None,
             facts: Fetched::new(url),
             head: Box::default(),
             shown: Box::default(),
@@ -314,6 +317,9 @@ impl Fetch {
                 self.posted = None;
             }
             return self.follow(next, stream, around);
+        }
+        if status == 401 && self.facts.redirects == 0 {
+            self.challenge = head.challenge.map(Box::from);
         }
         if self.file.is_some() && !(200..300).contains(&status) {
             return Err(FetchError::NotGiven(status));

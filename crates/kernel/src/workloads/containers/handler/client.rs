@@ -1,6 +1,6 @@
 //! One connection of a handler: collects a request, and sends its response.
 //!
-//! Limits: `BODY_BYTES_MAX`; `PATIENCE` for a whole request, and for each piece of a response.
+//! Limits: `body_bytes_max`; `PATIENCE` for a whole request, and for each piece of a response.
 
 use super::cgi::{self, Delivery};
 use crate::base::time::{Duration, Instant};
@@ -11,13 +11,12 @@ use crate::workloads::wasi::Connection;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-const BODY_BYTES_MAX: usize = 1 << 20;
 const PATIENCE: Duration = Duration::from_secs(10);
 const CONTINUE: &[u8] = b"HTTP/1.1 100 Continue\r\n\r\n";
 
 const TOO_LARGE: Problem = Problem {
     status: Status::CONTENT_TOO_LARGE,
-    sentence: "the body is larger than 1 MiB",
+    sentence: "the body is larger than 1 MiB, or than the container's memory allows",
 };
 const BUSY: Problem = Problem {
     status: Status::UNAVAILABLE,
@@ -33,6 +32,7 @@ pub struct Client {
     bytes: Vec<u8>,
     variables: Vec<String>,
     deadline: Instant,
+    body_bytes_max: usize,
 }
 
 enum Stage {
@@ -47,7 +47,7 @@ enum Stage {
 }
 
 impl Client {
-    pub fn new(place: usize, now: Instant) -> Self {
+    pub fn new(place: usize, now: Instant, body_bytes_max: usize) -> Self {
         Self {
             place,
             delivery: Delivery::default(),
@@ -55,6 +55,7 @@ impl Client {
             bytes: Vec::new(),
             variables: Vec::new(),
             deadline: now + PATIENCE,
+            body_bytes_max,
         }
     }
 
@@ -107,7 +108,7 @@ impl Client {
             }
             _ => return self.receive_head(connection),
         };
-        if self.bytes.len() + data > BODY_BYTES_MAX {
+        if self.bytes.len() + data > self.body_bytes_max {
             return Err(TOO_LARGE);
         }
         self.bytes.try_reserve(data).map_err(|_| BUSY)?;
@@ -138,7 +139,7 @@ impl Client {
         self.variables = cgi::variables(&head, &bytes[..end], connection.ends)?;
         self.stage = match head.framing {
             Framing::None => Stage::Complete,
-            Framing::Length(length) if length > BODY_BYTES_MAX => return Err(TOO_LARGE),
+            Framing::Length(length) if length > self.body_bytes_max => return Err(TOO_LARGE),
             Framing::Length(length) => Stage::Body(length),
             Framing::Chunked => Stage::Chunks(Chunked::new()),
         };
@@ -176,7 +177,7 @@ impl Client {
                 self.deadline = now + PATIENCE;
             }
         } else if self.delivery.keeps_alive {
-            *self = Self::new(self.place, now);
+            *self = Self::new(self.place, now, self.body_bytes_max);
         } else {
             connection.is_closed = true;
         }

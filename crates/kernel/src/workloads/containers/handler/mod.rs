@@ -3,7 +3,7 @@
 //! To the rest of the subsystem a handler is a server like any other. One instance runs at a time, so the container's
 //! limits hold as they are. Requests and responses are buffered whole, so no instance waits for a slow client.
 //!
-//! Limits: `RUN_TIME_MAX` for an instance; `BUFFERED_BYTES_MAX` for all clients.
+//! Limits: `RUN_TIME_MAX` for an instance; `Handler::buffer_bytes` for all requests and responses.
 
 mod cgi;
 mod client;
@@ -21,6 +21,8 @@ use alloc::vec::Vec;
 const RUN_TIME_MAX: Duration = Duration::from_secs(10);
 /// Beyond that, requests are refused until clients have taken their responses.
 const BUFFERED_BYTES_MAX: usize = 2 << 20;
+/// The head of a request and a small page.
+const BUFFERED_BYTES_MIN: usize = 16 << 10;
 
 const FAILED: Problem = Problem {
     status: Status::BAD_GATEWAY,
@@ -43,6 +45,7 @@ pub struct Handler {
     /// Whose request runs, and until when it may.
     current: Option<(Client, Instant)>,
     date: DateLine,
+    buffer_bytes: usize,
 }
 
 fn present(instance: &mut Option<Box<dyn Running>>) -> &mut dyn Running {
@@ -52,9 +55,18 @@ fn present(instance: &mut Option<Box<dyn Running>>) -> &mut dyn Running {
     }
 }
 
+fn waiting_bytes(clients: &VecDeque<Client>) -> usize {
+    clients.iter().map(Client::buffered_bytes).sum()
+}
+
 impl Handler {
+    /// The part for buffers of the memory that the program does not need from the start.
+    pub fn buffer_bytes(spare_bytes: usize) -> usize {
+        (spare_bytes / 2).clamp(BUFFERED_BYTES_MIN, BUFFERED_BYTES_MAX)
+    }
+
     /// The instance must not have begun.
-    pub fn new(mut instance: Box<dyn Running>) -> Self {
+    pub fn new(mut instance: Box<dyn Running>, buffer_bytes: usize) -> Self {
         let world = instance.world_mut();
         let variables = &mut world.environment;
         variables.retain(|it| !it.starts_with("LISTEN_FDS="));
@@ -66,6 +78,7 @@ impl Handler {
             clients: VecDeque::new(),
             current: None,
             date: DateLine::default(),
+            buffer_bytes,
         }
     }
 
@@ -73,7 +86,9 @@ impl Handler {
         let world = present(&mut self.instance).world_mut();
         self.date.renew(now, &world.wall);
         for waiting in &mut world.connections.waiting {
-            let new = waiting.drain(..).map(|place| Client::new(place, now));
+            let new = waiting
+                .drain(..)
+                .map(|place| Client::new(place, now, self.buffer_bytes / 2));
             self.clients.extend(new);
         }
     }
@@ -81,7 +96,9 @@ impl Handler {
     /// Serves each client once, or until one has a request that can be started.
     fn serve(&mut self, now: Instant) {
         let world = present(&mut self.instance).world_mut();
-        let buffered: usize = self.clients.iter().map(Client::buffered_bytes).sum();
+        let exchange = &world.exchange;
+        let running = exchange.input.capacity() + exchange.output.as_ref().map_or(0, Vec::len);
+        let buffered = running + waiting_bytes(&self.clients);
         for _ in 0..self.clients.len() {
             let Some(mut client) = self.clients.pop_front() else {
                 break;
@@ -89,7 +106,7 @@ impl Handler {
             let Ok(connection) = world.connections.get(client.place) else {
                 continue;
             };
-            let has_room = buffered < BUFFERED_BYTES_MAX;
+            let has_room = buffered < self.buffer_bytes;
             if let Err(problem) = client.step(now, connection, has_room) {
                 world.exchange.failed += 1;
                 client.refuse(now, problem, self.date.as_str());
@@ -103,6 +120,7 @@ impl Handler {
             {
                 world.environment.extend(variables);
                 world.exchange.input = body.into();
+                world.exchange.input.shrink_to_fit();
                 self.current = Some((client, now + RUN_TIME_MAX));
                 return;
             }
@@ -116,6 +134,9 @@ impl Handler {
             self.finish(now, Err((TIMED_OUT, TIMED_OUT.sentence)));
             return None;
         }
+        let exchange = &mut present(&mut self.instance).world_mut().exchange;
+        let taken = exchange.input.capacity() + waiting_bytes(&self.clients);
+        exchange.room_bytes = self.buffer_bytes.saturating_sub(taken);
         match present(&mut self.instance).run() {
             Turn::Spent => return Some(Turn::Spent),
             Turn::Waits(at) => return Some(self.waits(Some(at.map_or(until, |at| at.min(until))))),
@@ -140,7 +161,10 @@ impl Handler {
         // Others may be waiting for a connection.
         client.delivery.keeps_alive &= world.connections.has_room();
         let response = ending.and_then(|()| {
-            let output = output.ok_or((FAILED, "the response is larger than 1 MiB"))?;
+            let output = output.ok_or((
+                FAILED,
+                "the response is larger than 1 MiB, or than --memory allows",
+            ))?;
             cgi::response(&output, client.delivery, self.date.as_str()).map_err(|why| (FAILED, why))
         });
         match response {
@@ -173,7 +197,7 @@ impl Handler {
     }
 
     pub fn memory_bytes(&self) -> usize {
-        self.instance.as_ref().map_or(0, |it| it.memory_bytes())
+        self.instance.as_ref().map_or(0, |it| it.memory_bytes()) + waiting_bytes(&self.clients)
     }
 
     pub fn run(&mut self) -> Turn {

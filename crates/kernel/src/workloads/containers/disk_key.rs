@@ -1,0 +1,161 @@
+//! The key that protects secrets and compiled code on the disk.
+//!
+//! It is derived from the setting `disk-key`, or else kept in the TPM, which is asked only when the key is first needed.
+//!
+//! Invariant: a key in the TPM is never replaced.
+
+use crate::base::digest::{DIGEST_BYTES, Digest, Hashed};
+use crate::base::log::Level;
+use crate::cluster::transport::cipher;
+use crate::drivers::tpm::client::TpmError;
+use crate::security::measured::boot::Root;
+use crate::security::measured::request::{KeySlot, Request, TpmRequest};
+use crate::security::{Security, ask_tpm};
+use crate::subsystem::{Answer, Around, question};
+use alloc::vec::Vec;
+use hkdf::Hkdf;
+use sha2::Sha256;
+
+#[derive(Clone, Copy)]
+pub struct DiskKey(Digest);
+
+impl DiskKey {
+    /// A key for one purpose: the HMAC of the purpose.
+    pub fn derive(self, purpose: &[u8]) -> Self {
+        Self(Hkdf::<Sha256>::extract(Some(&self.0), purpose).0.into())
+    }
+
+    /// Each value gets a key of its own, so no nonce is needed.
+    pub fn encrypt(self, value: &[u8]) -> Vec<u8> {
+        let salt = self.derive(b"salt").derive(value).0;
+        let mut sealed = [&salt, value].concat();
+        let tag = cipher::seal(&self.derive(&salt).0, 0, &[], &mut sealed[DIGEST_BYTES..]);
+        sealed.extend(tag);
+        sealed
+    }
+
+    pub fn decrypt(self, sealed: &[u8]) -> Option<Vec<u8>> {
+        let (salt, rest) = sealed.split_at_checked(DIGEST_BYTES)?;
+        cipher::open(&self.derive(salt).0, 0, &[], &mut rest.to_vec()).map(Vec::from)
+    }
+
+    /// What is appended to bytes with this digest, to prove that this node wrote them.
+    pub fn tag(self, digest: &Digest) -> [u8; cipher::TAG_BYTES] {
+        cipher::seal(&self.derive(digest).0, 0, &[], &mut [])
+    }
+
+    /// The bytes before the tag, if it is theirs.
+    pub fn verify(self, file: &[u8]) -> Option<Hashed<'_>> {
+        let (bytes, &(mut tag)) = file.split_last_chunk::<{ cipher::TAG_BYTES }>()?;
+        let hashed = Hashed::new(bytes);
+        cipher::open(&self.derive(&hashed.digest()).0, 0, &[], &mut tag).map(|_| hashed)
+    }
+}
+
+#[derive(Default)]
+pub enum KeySearch {
+    #[default]
+    Unneeded,
+    /// Until it is known whether there is a TPM, and the TPM takes a request.
+    Needed,
+    /// With the new key, if that is being stored.
+    Asked(Answer<Request>, Option<DiskKey>),
+    Done(Option<DiskKey>),
+}
+
+impl KeySearch {
+    pub fn begin(&mut self, around: &mut Around) {
+        if matches!(self, Self::Unneeded) {
+            *self = Self::Needed;
+            self.step(around);
+        }
+    }
+
+    pub const fn is_pending(&self) -> bool {
+        matches!(self, Self::Needed | Self::Asked(..))
+    }
+
+    pub fn is_due(&self) -> bool {
+        matches!(self, Self::Asked(answer, _) if answer.has_come())
+    }
+
+    pub const fn key(&self) -> Option<DiskKey> {
+        match self {
+            Self::Done(key) => *key,
+            _ => None,
+        }
+    }
+
+    pub fn step(&mut self, around: &mut Around) {
+        *self = match self {
+            Self::Needed => Self::look(around),
+            Self::Asked(answer, new) => match answer.take() {
+                Some(request) => Self::on_answer(around, request.ok(), *new),
+                None => return,
+            },
+            Self::Unneeded | Self::Done(_) => return,
+        };
+    }
+
+    fn look(around: &mut Around) -> Self {
+        if let Some(secret) = &around.boot().config.disk_key {
+            // The fingerprint makes guessing slow. It is public if the token is the same, so it is not enough.
+            return Self::Done(Some(DiskKey(secret.fingerprint()).derive(secret.expose())));
+        }
+        match around.get::<Security>().measured.root() {
+            Root::Sought => Self::Needed,
+            Root::Software(_) => Self::Done(None),
+            Root::Tpm => Self::ask(around, None),
+        }
+    }
+
+    fn ask(around: &mut Around, new: Option<DiskKey>) -> Self {
+        let request = match new {
+            Some(key) => TpmRequest::StoreKey(KeySlot::Disk, key.0),
+            None => TpmRequest::LoadKey(KeySlot::Disk),
+        };
+        let (reply, answer) = question();
+        ask_tpm(around, request, reply).map_or(Self::Needed, |()| Self::Asked(answer, new))
+    }
+
+    fn on_answer(around: &mut Around, request: Option<Request>, new: Option<DiskKey>) -> Self {
+        let loaded = request.as_ref().and_then(Request::key).map(DiskKey);
+        match request.as_ref().and_then(Request::outcome) {
+            Some(Ok(_)) => Self::Done(new.or(loaded)),
+            Some(Err(TpmError::NotStored { .. })) if new.is_none() => {
+                let key = DiskKey(around.seed());
+                Self::ask(around, Some(key))
+            }
+            Some(Err(error)) => {
+                let text = format_args!("no disk key from the TPM: {error}");
+                around.note(Level::Error, "containers", text);
+                Self::Done(None)
+            }
+            None => Self::Needed,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_changed_bit_or_another_key_is_refused() {
+        let [key, other] = [b"a", b"b"].map(|name| DiskKey([7; 32]).derive(name));
+        let tagged = [&b"code"[..], &key.tag(&Hashed::new(b"code").digest())].concat();
+        let read = |key: DiskKey, bytes: &[u8]| {
+            key.decrypt(bytes)
+                .or(key.verify(bytes).map(|it| it.bytes().into()))
+        };
+        for bytes in [key.encrypt(b"code"), tagged] {
+            assert_eq!(read(key, &bytes), Some(b"code".into()));
+            assert_eq!(read(other, &bytes), None);
+            for at in 0..bytes.len() {
+                let mut changed = bytes.clone();
+                changed[at] ^= 1;
+                assert_eq!((read(key, &changed), read(key, &bytes[..at])), (None, None));
+            }
+        }
+    }
+}

@@ -1,0 +1,131 @@
+//! Docker's spellings of commands, options and durations.
+
+use super::commands::{discard, halt, list};
+use super::image_commands::{self, LIMIT};
+use crate::base::quantity::parse_span;
+use crate::base::report::Report;
+use crate::base::time::Duration;
+use crate::subsystem::*;
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+
+/// Containers always run in the background.
+const DETACH: [&str; 2] = ["-d", "--detach"];
+const FORCE: [&str; 2] = ["-f", "--force"];
+
+pub const ROWS: Rows = &[more(
+    "containers",
+    actions! {
+        "ps" [optional("ALL", Word::Keyword(&["-a"]))] "the same as list", LOOK, look(list);
+        "rm" [required("NAME", Word::Text), any_number_of("MORE", Word::Text)]
+            "remove containers; -f stops them first", ADMINISTER_TO_FILE, change(remove);
+        "rmi" [required("IMAGE", Word::Text)] "the same as images remove", ADMINISTER_TO_FILE, change(image_commands::remove);
+    },
+)];
+
+fn remove(call: &Call<'_>, _: &mut Around, _: &mut Report) -> Result<Then, Failure> {
+    let names = call.arguments.iter().filter(|it| !FORCE.contains(it));
+    let names: Vec<String> = names.map(|it| it.to_string()).collect();
+    let is_forced = names.len() < call.arguments.len();
+    if names.is_empty() {
+        return Err(call.misses(0));
+    }
+    Ok(Then::wait(LIMIT, async move |mut cx| {
+        for name in names {
+            if is_forced {
+                halt(&mut cx, &name).await;
+            }
+            discard(&mut cx, &name).await?;
+            cx.say(format_args!("removed {name}"));
+        }
+        Ok(())
+    }))
+}
+
+/// The image and its options. If options stand before the image, what follows it is for the program.
+pub fn split_image<'a>(words: &[&'a str]) -> Option<(&'a str, Vec<&'a str>)> {
+    let mut at = 0;
+    while words.get(at)?.starts_with('-') {
+        let is_whole = words[at].contains('=') || DETACH.contains(&words[at]);
+        at += if is_whole { 1 } else { 2 };
+    }
+    let rest = &words[at + 1..];
+    let separator = (at > 0 && rest.first() != Some(&"--")).then_some("--");
+    Some((
+        words[at],
+        [&words[..at], separator.as_slice(), rest].concat(),
+    ))
+}
+
+/// The same options as RayOS spells them.
+pub fn translate(words: &[&str]) -> Vec<String> {
+    let (mut words, mut own) = (words.iter().copied(), Vec::new());
+    while let Some(word) = words.find(|it| !DETACH.contains(it)) {
+        if word == "--" || !word.starts_with('-') {
+            own.extend([word].into_iter().chain(words).map(String::from));
+            break;
+        }
+        let (option, value) = match word.split_once('=') {
+            Some((option, value)) => (option, Some(value)),
+            None => (word, words.next()),
+        };
+        own.push(String::from(match option {
+            "-p" | "--publish" => "--port",
+            "-e" => "--env",
+            "-v" => "--volume",
+            "-m" => "--memory",
+            "--cpus" => "--cpu",
+            other => other,
+        }));
+        own.extend(value.map(|value| match (option, value) {
+            ("--restart", "no" | "false") => "never".into(),
+            ("--restart", "unless-stopped") => "always".into(),
+            ("--cpus", _) => match value.parse::<f64>() {
+                Ok(cores) => format!("{}%", (cores * 100.0 + 0.5) as u64),
+                Err(_) => value.into(),
+            },
+            _ => value.into(),
+        }));
+    }
+    own
+}
+
+/// Such as `10s` or `1m30s`.
+pub fn parse_duration(mut text: &str) -> Option<Duration> {
+    let mut nanos = 0_u64;
+    loop {
+        let unit = text.find(char::is_alphabetic)?;
+        let rest = text[unit..].trim_start_matches(char::is_alphabetic);
+        nanos = nanos.checked_add(parse_span(text.strip_suffix(rest)?)?.as_nanos())?;
+        if rest.is_empty() {
+            return Some(Duration::from_nanos(nanos));
+        }
+        text = rest;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::Settings;
+    use super::*;
+
+    #[test]
+    fn a_line_for_docker_means_the_same() {
+        let parse = |line: &str| {
+            let (image, words) = split_image(&line.split(' ').collect::<Vec<_>>())?;
+            Some(Settings::parse(image, &words).expect("it is valid"))
+        };
+        assert_eq!(
+            parse(
+                "-d --name=x -e A=-d --env=B=2 -m 32m --cpus 0.29 --restart=unless-stopped a:1 -d --b=c"
+            ),
+            parse(
+                "a:1 --name x --env A=-d --env B=2 --memory 32M --cpu 29% --restart always -- -d --b=c"
+            )
+        );
+        assert_eq!(parse("-d --name x"), None);
+        assert_eq!(parse_duration("1m30s"), Some(Duration::from_secs(90)));
+        assert_eq!(["", "1m30", "s", "1é"].map(parse_duration), [None; 4]);
+    }
+}

@@ -1,0 +1,82 @@
+//! Gives each pod a tenant of its own, unless `--tenant` names one.
+//!
+//! A container without `--pod` counts as a pod. The tenant holds the capabilities that the pod's options need, and it is
+//! given back with the pod's last container.
+
+use super::Containers;
+use super::container::Container;
+use super::program::Trouble;
+use crate::base::capability::{Capability, CapabilitySet};
+use crate::base::subject::Subject;
+use crate::base::tenant::Tenant;
+use crate::security::Security;
+use crate::subsystem::Around;
+use alloc::sync::Arc;
+
+/// Shared by the containers of a pod and the list of leases.
+pub type Lease = Arc<Tenant>;
+
+impl Container {
+    /// In whose name it acts.
+    pub fn tenant(&self) -> Tenant {
+        self.lease
+            .as_deref()
+            .copied()
+            .unwrap_or(self.settings.tenant)
+    }
+
+    fn needs(&self) -> CapabilitySet {
+        let mut needs = CapabilitySet::NONE;
+        if self.settings.listeners().next().is_some() || !self.settings.destinations.is_empty() {
+            needs = needs.with(Capability::Net);
+        }
+        if !self.volumes.is_empty() {
+            needs = needs.with(Capability::DiskRead).with(Capability::DiskWrite);
+        }
+        needs
+    }
+}
+
+impl Containers {
+    /// At a container's first start; what an operator takes away later is not given back by a restart.
+    pub(super) fn join_tenant(&mut self, index: usize, around: &mut Around) -> Result<(), Trouble> {
+        if self.all[index].tenant() != Tenant::KERNEL {
+            return Ok(());
+        }
+        let settings = &self.all[index].settings;
+        let mut pod = self
+            .all
+            .iter()
+            .filter(|it| it.settings.shares_with(settings));
+        let shared = pod.find_map(|it| it.lease.clone());
+        let brings_rights = shared.is_none() || settings.beside.is_none();
+        let lease = shared.map_or_else(|| self.lease(around), Ok)?;
+        if brings_rights {
+            let (now, subject) = (around.now(), Subject::Tenant(*lease));
+            let grants = around.handlers.grants_mut();
+            let held = grants.standing(subject) | self.all[index].needs();
+            grants
+                .set_standing(now, Subject::KERNEL, subject, held)
+                .map_err(|it| it.reason())?;
+        }
+        self.all[index].lease = Some(lease);
+        Ok(())
+    }
+
+    fn lease(&mut self, around: &mut Around) -> Result<Lease, Trouble> {
+        let lease = Lease::new(Security::lease_tenant(around, CapabilitySet::NONE)?);
+        // Only its options limit it, until an operator sets a quota.
+        around.handlers.reset_quotas(*lease, Tenant::KERNEL);
+        self.leases.push(lease.clone());
+        Ok(lease)
+    }
+
+    pub(super) fn release_tenants(&mut self, around: &mut Around) {
+        for lease in self
+            .leases
+            .extract_if(.., |it| Lease::strong_count(it) == 1)
+        {
+            Security::release_tenant(around, *lease);
+        }
+    }
+}

@@ -1,0 +1,175 @@
+//! Pods on a whole machine: their tenants, their secrets, and updates that fail.
+
+use rayos_kernel::base::digest::Hex;
+use rayos_kernel::base::time::Duration;
+use rayos_sim::segment::Segment;
+use rayos_sim::{DiskSettings, Settings, TpmSettings, World, programs};
+
+struct Node(World);
+
+impl Node {
+    fn new(setting: &str, tpm: Option<TpmSettings>) -> Self {
+        let mut world = World::single(Settings {
+            command_line: format!("shell=framed ip=10.77.0.1/24 {setting}"),
+            segments: vec![Segment::new(1)],
+            disks: vec![DiskSettings::ssd(24)],
+            tpm,
+            ..Settings::default()
+        });
+        world.run_for(Duration::from_secs(3));
+        world.lay_out(0, "disk0");
+        world.run_for(Duration::from_secs(1));
+        for name in ["count", "hello", "secret", "sleep", "trap", "web"] {
+            world
+                .put_file(0, "a.wasm", &programs::compile(name).unwrap())
+                .unwrap();
+            world.answer_of(0, &format!("containers pull a.wasm {name}"));
+        }
+        Self(world)
+    }
+
+    #[track_caller]
+    fn expect(&mut self, line: &str, part: &str) {
+        let answer = self.0.try_ask(0, line, Duration::from_secs(100)).unwrap();
+        let text = answer.text.split_whitespace().collect::<Vec<_>>().join(" ");
+        assert!(text.contains(part), "{line}: {text}");
+        self.0.run_for(Duration::from_millis(100));
+    }
+
+    #[track_caller]
+    fn apply(&mut self, services: &str, part: &str) {
+        self.0
+            .put_file(0, "a.yaml", format!("services:\n{services}").as_bytes())
+            .unwrap();
+        self.expect("containers apply a.yaml", part);
+    }
+
+    fn cut_power(&mut self) {
+        self.0.crash(0);
+        self.0.restart(0);
+        self.0.run_for(Duration::from_secs(5));
+    }
+}
+
+#[test]
+fn a_pod_has_its_own_rights_and_the_next_one_inherits_none() {
+    let mut node = Node::new("", None);
+    for (line, part) in [
+        ("containers run web --pod shop -p 8081 -m 128K", "started"),
+        ("containers run web --name other -p 8082 -m 128K", "started"),
+        (
+            "containers run count --pod shop -v data:/data -m 128K",
+            "started",
+        ),
+        (
+            "cap list | match tenant-64",
+            "tenant-64 NET|DISK_R|DISK_W none",
+        ),
+        ("cap list | match tenant-65", "tenant-65 NET none"),
+        ("containers run hello --tenant 64", "from 1 to 63"),
+        ("security rule add deny tenant-64 write file:data", "deny"),
+        ("containers start count", "denied by the security policy"),
+        (
+            "cap standing tenant-64 none; containers restart web",
+            "does not hold NET",
+        ),
+        ("net fetch http://127.0.0.1:8082/", "status 200"),
+        (
+            "cap grant tenant-64 GPU 1h; device quota set 64 network-out 1",
+            "network-out",
+        ),
+        ("containers pods remove shop", "removed"),
+        (
+            "containers run sleep -m 128K; containers inspect sleep",
+            "tenant 64",
+        ),
+        ("cap list | match tenant-64", "tenant-64 none none"),
+        ("device quota 64", "network-out none"),
+    ] {
+        node.expect(line, part);
+    }
+}
+
+#[test]
+fn the_policy_binds_the_last_tenant_from_its_first_right_on() {
+    let mut node = Node::new("", None);
+    node.expect(
+        "security rule add at 1 deny tenant-255 write device:gpu",
+        "deny",
+    );
+    node.expect(
+        "cap grant 255 GPU 1h; cap list",
+        "tenant-255 none GPU NET|DISK_R|DISK_W|INPUT",
+    );
+    node.expect(
+        "storage create db block 1M; storage attach db 255",
+        "attached",
+    );
+    node.cut_power();
+    node.expect("storage volumes", " 255 ");
+}
+
+#[test]
+fn with_a_key_a_secret_is_not_on_the_disk_in_the_clear() {
+    const VALUE: &str = "open-sesame";
+    for (setting, has_tpm) in [("", false), ("disk-key=correct-horse", false), ("", true)] {
+        let mut node = Node::new(setting, has_tpm.then(TpmSettings::default));
+        node.0.put_file(0, "key", VALUE.as_bytes()).unwrap();
+        node.expect("containers secrets create key key", "stored");
+        node.expect(
+            "containers run secret --secret key --restart always",
+            "started",
+        );
+        node.cut_power();
+        node.expect("containers logs secret", VALUE);
+        // That is how the log spells it; the file has it as it is.
+        let digits = Hex(VALUE.as_bytes()).to_string();
+        let is_clear = String::from_utf8_lossy(node.0.machine(0).disks[0].safe()).contains(&digits);
+        assert_eq!(is_clear, setting.is_empty() && !has_tpm);
+        if has_tpm {
+            node.0.machine(0).tpm = Some(rayos_sim::SimTpm::new(TpmSettings::default(), 9));
+            node.cut_power();
+            node.expect("containers inspect secret", "cannot decrypt the secret key");
+        }
+    }
+}
+
+#[test]
+fn an_update_that_fails_brings_the_old_service_back() {
+    let mut node = Node::new("", None);
+    let site = |keys: &str| format!(" site:\n  ports: [8081]\n  {keys}");
+    node.apply(&site("image: web"), "started site");
+    // Only the old container keeps its program from now on.
+    node.0
+        .put_file(0, "a.wasm", &programs::compile("trap").unwrap())
+        .unwrap();
+    node.expect("containers pull a.wasm web", "stored");
+    for (keys, why) in [
+        ("image: web", "memory access"),
+        ("image: sleep\n  mem_limit: 1K", "--memory"),
+        (
+            "image: sleep\n  readinessProbe:\n   test: tcp",
+            "within a minute",
+        ),
+    ] {
+        node.apply(&site(keys), &format!("{why}; rolled back"));
+        node.expect("net fetch http://127.0.0.1:8081/", "status 200");
+    }
+    node.cut_power();
+    node.expect("net fetch http://127.0.0.1:8081/", "status 200");
+}
+
+#[test]
+fn a_service_starts_after_those_that_it_depends_on() {
+    let mut node = Node::new("", None);
+    let file = |job: &str| {
+        format!(
+            " site:\n  image: sleep\n  depends_on:\n   job:\n    condition: service_completed_successfully\n \
+        job:\n  restart: no\n  image: {job}"
+        )
+    };
+    node.apply(&file("hello\n  depends_on: [site]"), "cycle");
+    node.apply(&file("trap"), "service site: depends on job: ");
+    node.expect("containers inspect site", "state created");
+    node.apply(&file("hello"), "replaced job started site");
+}
