@@ -5,6 +5,7 @@ mod attest;
 mod chronicle;
 mod cluster;
 mod containers;
+mod core_suite;
 mod crowd;
 mod devices;
 mod dhcp;

@@ -1,10 +1,13 @@
 //! Images come from a stock OCI registry, and the node serves them the same way.
 
 use std::fs::{self, File};
+use std::io::{Read, Write};
+use std::net::TcpListener;
 use std::time::Duration;
 
 use anyhow::ensure;
 use rayos_kernel::base::digest::{Hex, sha256};
+use rayos_kernel::net::http::websocket::base64;
 use rayos_sim::programs;
 use rayos_tests::lab::guest::Guest;
 use rayos_tests::lab::server::Server;
@@ -156,6 +159,83 @@ fn pull(lab: &Lab, guest: &mut Guest, module: &[u8]) -> anyhow::Result<()> {
     )
 }
 
+/// A signed token for pulling, and the file with the certificate of its issuer.
+fn sign_token(lab: &Lab) -> anyhow::Result<(String, String)> {
+    let [key, issuer, text, signature] =
+        ["key", "issuer", "text", "signature"].map(|it| path(lab, it));
+    let request = "req -x509 -newkey rsa:2048 -nodes -subj /CN=test".split(' ');
+    lab.run(
+        "openssl",
+        &request
+            .chain(["-keyout", &key, "-out", &issuer])
+            .collect::<Vec<_>>(),
+    )?;
+    let chain: String = fs::read_to_string(&issuer)?
+        .lines()
+        .filter(|it| !it.starts_with('-'))
+        .collect();
+    let encode = |bytes: &[u8]| {
+        base64(bytes)
+            .replace('+', "-")
+            .replace('/', "_")
+            .replace('=', "")
+    };
+    let access = json!([{"type": "repository", "name": "team/dial", "actions": ["pull"]}]);
+    let parts = [
+        json!({"typ": "JWT", "alg": "RS256", "x5c": [chain]}),
+        json!({"iss": "test", "aud": "a registry", "exp": u32::MAX, "access": access}),
+    ];
+    let signed = parts.map(|it| encode(it.to_string().as_bytes())).join(".");
+    fs::write(&text, &signed)?;
+    lab.run(
+        "openssl",
+        &["dgst", "-sha256", "-sign", &key, "-out", &signature, &text],
+    )?;
+    Ok((
+        format!("{signed}.{}", encode(&fs::read(signature)?)),
+        issuer,
+    ))
+}
+
+/// A second registry with the same images wants tokens, and their server wants a password.
+fn log_in(lab: &Lab, guest: &mut Guest, module: &[u8]) -> anyhow::Result<()> {
+    push_image(lab, "private", "application/wasm", module)?;
+    let ((token, issuer), config) = (sign_token(lab)?, path(lab, "private.yml"));
+    let open = fs::read_to_string(path(lab, "registry.yml"))?.replace(":5000", ":5001");
+    fs::write(
+        &config,
+        format!(
+            "{open}auth: {{token: {{realm: 'http://{HOST}:5002/token', service: a registry, issuer: test, rootcertbundle: '{issuer}'}}}}\n"
+        ),
+    )?;
+    let mut registry = Server::start(lab, "private", "docker-registry", ["serve", &config])?;
+    registry.expect("listening on", WITHIN)?;
+    let listener = lab.within(|| Ok(TcpListener::bind((HOST, 5002))?))?;
+    std::thread::spawn(move || {
+        listener.incoming().take(2).try_for_each(|stream| {
+            let (mut stream, mut request) = (stream?, [0; 4096]);
+            let length = stream.read(&mut request)?;
+            let request = String::from_utf8_lossy(&request[..length]);
+            let wanted = ["/token?service=a%20registry&scope=repository:team/dial:pull ", "Basic bWU6c2VjcmV0"];
+            let status = if wanted.iter().all(|it| request.contains(it)) { 200 } else { 401 };
+            write!(stream, "HTTP/1.0 {status} \r\nContent-Type: application/json\r\n\r\n{{\"token\":\"{token}\"}}")
+        })
+    });
+    put(
+        lab,
+        &format!("http://{GUEST}/secrets/me"),
+        TOKEN,
+        b"me:secret\n",
+    )?;
+    let line = format!("pull {HOST}:5001/team/dial:private");
+    expect(guest, &line, "the token server answered 401")?;
+    expect(
+        guest,
+        &format!("{line} --login me"),
+        "stored team/dial:private",
+    )
+}
+
 fn serve(lab: &Lab, guest: &mut Guest, module: &[u8]) -> anyhow::Result<()> {
     let (node, file) = (format!("http://{GUEST}"), path(lab, "served"));
     let url = format!("{node}/v2/team/dial/blobs/{}", digest(module));
@@ -188,6 +268,7 @@ fn an_image_is_pulled_only_if_it_matches_its_digest() -> anyhow::Result<()> {
     let shape = lab.shape().setting("token=correct-horse");
     let mut guest = Guest::boot(&shape.virtio(Device::new("disk0", Role::Disk(disk.into()))))?;
     guest.lay_out()?;
+    log_in(&lab, &mut guest, &module)?;
     pull(&lab, &mut guest, &module)?;
     serve(&lab, &mut guest, &module)?;
     guest.is_well()

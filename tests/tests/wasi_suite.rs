@@ -12,18 +12,6 @@ use rayos_tests::lab::containers::Node;
 use serde_json::Value;
 use xtask::workspace::Scratch;
 
-/// Tests that ask for a start that `containers run` cannot give. They pass in `crates/sim/tests/wasi.rs`.
-const EXPECTED_FAILURES: [(&str, &str); 2] = [
-    (
-        "environ_get-multiple-variables",
-        "a line break cannot be typed into --env",
-    ),
-    (
-        "sock_shutdown-invalid_fd",
-        "descriptor 3 is the root directory, which every container has",
-    ),
-];
-
 /// Everything below a folder, parents first.
 fn walk(folder: &Path) -> anyhow::Result<Vec<PathBuf>> {
     let mut all = Vec::new();
@@ -82,16 +70,15 @@ fn run_test(node: &mut Node, test: &Path, name: &str) -> anyhow::Result<()> {
     let wanted: Value = serde_json::from_str(wanted.as_deref().unwrap_or("{}"))?;
     let mut options = match wanted["root"].as_str() {
         Some(root) => volume(node, &test.with_file_name(root), name)?,
-        None => String::new(),
+        None => "--disk 0".into(),
     };
     for (key, value) in wanted["env"].as_object().into_iter().flatten() {
-        options += &format!(" --env '{key}={}'", value.as_str().context("no text")?);
+        options += &format!(" --env '{key}={value}'");
     }
     options += " --";
     for argument in wanted["args"].as_array().into_iter().flatten() {
         options += &format!(" '{}'", argument.as_str().context("no text")?);
     }
-    ensure!(!options.contains('\n'), "its options have a line break");
     node.run(name, name, &options)?;
     let (ending, printed) = (node.ending(name)?, node.printed(name)?);
     node.guest.ask(&format!("containers remove {name}"))?;
@@ -114,7 +101,7 @@ fn run(engine: &'static str) -> anyhow::Result<()> {
         it.extension() == Some("wasm".as_ref()) && it.iter().any(|it| it == "wasm32-wasip1")
     });
     ensure!(!tests.is_empty(), "no tests below {}", folder.display());
-    let (scratch, mut passed, mut surprises) = (Scratch::new()?, 0, Vec::new());
+    let (scratch, mut passed, mut failures) = (Scratch::new()?, 0, Vec::new());
     for batch in tests.chunks(NATIVE_PROGRAMS_MAX) {
         let mut files = Vec::new();
         for (index, test) in batch.iter().enumerate() {
@@ -124,17 +111,15 @@ fn run(engine: &'static str) -> anyhow::Result<()> {
         let mut node = Node::boot(engine, &files)?;
         for (index, test) in batch.iter().enumerate() {
             let title = test.file_stem().context("no name")?.to_string_lossy();
-            let known = EXPECTED_FAILURES.iter().find(|(name, _)| *name == title);
-            match (run_test(&mut node, test, &format!("test{index}")), known) {
-                (Ok(()), None) => passed += 1,
-                (Err(_), Some((_, why))) => println!("{title} fails: {why}"),
-                (outcome, _) => surprises.push(format!("{title}: {outcome:?}")),
+            match run_test(&mut node, test, &format!("test{index}")) {
+                Ok(()) => passed += 1,
+                Err(error) => failures.push(format!("{title}: {error:#}")),
             }
         }
         node.guest.is_well()?;
     }
     println!("{engine}: {passed} of {} passed", tests.len());
-    ensure!(surprises.is_empty(), "{surprises:#?}");
+    ensure!(failures.is_empty(), "{failures:#?}");
     Ok(())
 }
 

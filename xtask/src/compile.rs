@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
@@ -45,8 +46,12 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
 /// Compiles a program.
 pub fn program(module: &Path, output: &Path) -> anyhow::Result<Compiled> {
     // It is built in a third of the time without optimisation, and programs are small.
-    let compiler = build(&[])?.join("debug/rayos-compiler");
-    compile(&compiler, module, output, "native")
+    static COMPILER: OnceLock<PathBuf> = OnceLock::new();
+    let compiler = match COMPILER.get() {
+        Some(compiler) => compiler,
+        None => build(&[]).map(|it| COMPILER.get_or_init(|| it.join("debug/rayos-compiler")))?,
+    };
+    compile(compiler, module, output, "native")
 }
 
 /// Builds the compiler that nodes run.

@@ -10,6 +10,7 @@ use xtask::compile;
 use xtask::qemu::devices::{Device, Role};
 use xtask::qemu::{Display, Shape};
 use xtask::serve_once::serve_once_at;
+use xtask::workspace::Scratch;
 
 use super::guest::Guest;
 use super::{GUEST, HOST, Lab};
@@ -17,6 +18,13 @@ use crate::poll;
 
 pub const WITHIN: Duration = Duration::from_secs(60);
 const TOKEN: &str = "token-of-the-test";
+
+/// Compiles a module to a file that is named after `name`.
+pub fn compiled(scratch: &Scratch, name: &str, module: &[u8]) -> anyhow::Result<compile::Compiled> {
+    let file = scratch.path().join(format!("{name}.wasm"));
+    std::fs::write(&file, module)?;
+    compile::program(&file, &file.with_extension("native"))
+}
 
 pub struct Node {
     pub guest: Guest,
@@ -28,22 +36,32 @@ pub struct Node {
 impl Node {
     /// Each module becomes an image with the name of its file. `engine` is `interpreter` or `native`.
     pub fn boot(engine: &'static str, modules: &[PathBuf]) -> anyhow::Result<Node> {
+        if engine != "native" {
+            return Node::boot_with(engine, "", modules);
+        }
+        let compile = |it: &PathBuf| compile::program(it, &it.with_extension("native"));
+        Node::boot_compiled(&modules.iter().map(compile).collect::<Result<Vec<_>, _>>()?)
+    }
+
+    pub fn boot_compiled(codes: &[compile::Compiled]) -> anyhow::Result<Node> {
+        let files: Vec<_> = codes.iter().map(|it| it.path.clone()).collect();
+        Node::boot_with("native", &compile::trust_all(codes), &files)
+    }
+
+    pub fn boot_with(
+        engine: &'static str,
+        settings: &str,
+        files: &[PathBuf],
+    ) -> anyhow::Result<Node> {
         let lab = Lab::new()?;
         let disk = lab.scratch().path().join("disk.img");
         File::create(&disk)?.set_len(256 << 20)?;
-        let mut shape = lab
+        let shape = lab
             .shape()
             .display(Display::Absent)
             .memory_mib(512)
-            .setting(&format!("token={TOKEN}"))
+            .setting(&format!("token={TOKEN} {settings}"))
             .virtio(Device::new("disk0", Role::Disk(disk)));
-        let mut files = modules.to_vec();
-        if engine == "native" {
-            let compile = |it: &PathBuf| compile::program(it, &it.with_extension("native"));
-            let codes: Vec<_> = modules.iter().map(compile).collect::<Result<_, _>>()?;
-            shape = shape.setting(&compile::trust_all(&codes));
-            files = codes.into_iter().map(|it| it.path).collect();
-        }
         let mut guest = Guest::boot(&shape)?;
         guest.lay_out()?;
         guest.expect_reachable(&lab, GUEST.into())?;

@@ -42,14 +42,9 @@ pub fn bench() -> anyhow::Result<Bench> {
     let modules = programs::modules(scratch.path())?;
     let rayos = Rc::new(RefCell::new(Node::boot_rayos(&modules)?));
     let linux = Rc::new(RefCell::new(Node::boot_linux(&modules)?));
-    let [rayos, wasmtime, epochs, native] = [
+    let [rayos, wasmtime, native] = [
         ("RayOS", Runtime::RayOs, rayos),
         ("Wasmtime", Runtime::Wasmtime, linux.clone()),
-        (
-            "Wasmtime, interruptible",
-            Runtime::WasmtimeEpochs,
-            linux.clone(),
-        ),
         ("native", Runtime::Native, linux),
     ]
     .map(|(name, runtime, place)| {
@@ -119,7 +114,7 @@ pub fn bench() -> anyhow::Result<Bench> {
             measure,
             Unit::PerSecond("iterations"),
             Promise::AtLeast(0.95),
-            &[&epochs, &native],
+            others,
         );
     } else {
         notes.push("CoreMark was not run: RAYOS_COREMARK names no folder with its sources.".into());

@@ -21,7 +21,7 @@ const MEMORY_MIB: u32 = 1024;
 const DISK_MIB: usize = 128;
 const TOKEN: &str = "benchmark-of-containers";
 /// The seeds of a performance run, and its iterations.
-const COREMARK_ARGUMENTS: &str = "0 0 0x66 3000";
+const COREMARK_ARGUMENTS: &str = "0 0 0x66 6000";
 /// What CoreMark computes from those seeds.
 const COREMARK_SUMS: [&str; 3] = ["0xe714", "0x1fd7", "0x8e3a"];
 
@@ -30,7 +30,6 @@ const SHELL: &str = r#"/bin/busybox --install -s /bin
 stty -echo
 mkfifo /ready
 for module in /*.wasm; do wasmtime compile $module $module.code; done
-[ -f /coremark.wasm ] && EPOCHS=1 wasmtime compile /coremark.wasm /epochs.code
 echo 'services run'
 while read -r line; do eval "$line"; echo '<done>'; done"#;
 
@@ -39,8 +38,6 @@ while read -r line; do eval "$line"; echo '<done>'; done"#;
 pub enum Runtime {
     RayOs,
     Wasmtime,
-    /// With checks in its code that let it be interrupted.
-    WasmtimeEpochs,
     Native,
 }
 
@@ -169,7 +166,6 @@ impl Node {
                 "containers exec coremark --"
             }
             Runtime::Wasmtime => "wasmtime run /coremark.wasm.code",
-            Runtime::WasmtimeEpochs => "EPOCHS=1 wasmtime run /epochs.code",
             Runtime::Native => "coremark",
         };
         let said = self.tell(&format!("{command} {COREMARK_ARGUMENTS}"))?;

@@ -13,7 +13,6 @@
 typedef struct { size_t size; char *data; } bytes;
 typedef struct { uint64_t words[8]; } item;
 void *wasm_config_new(void), *wasm_engine_new_with_config(void *), *wasi_config_new(void);
-void wasmtime_config_epoch_interruption_set(void *, bool), wasmtime_context_set_epoch_deadline(void *, uint64_t);
 void *wasmtime_pooling_allocation_config_new(void), wasmtime_pooling_allocation_strategy_set(void *, void *);
 void wasmtime_pooling_allocation_config_total_memories_set(void *, uint32_t);
 void wasmtime_pooling_allocation_config_total_tables_set(void *, uint32_t);
@@ -49,7 +48,6 @@ static void check(void *error) {
 static void run(void *wasi) {
     void *store = wasmtime_store_new(engine, NULL, NULL), *context = wasmtime_store_context(store), *trap = NULL;
     item instance, entry;
-    wasmtime_context_set_epoch_deadline(context, 1);
     check(wasmtime_context_set_wasi(context, wasi));
     check(wasmtime_instance_pre_instantiate(prepared, context, &instance, &trap));
     if (trap || !wasmtime_instance_export_get(context, &instance, "_start", 6, &entry)) exit(1);
@@ -99,7 +97,6 @@ int main(int count, char **words) {
     if (count < 4) return 2;
     bool serves = !strcmp(words[1], "serve");
     void *config = wasm_config_new(), *module;
-    wasmtime_config_epoch_interruption_set(config, getenv("EPOCHS"));
     if (serves) wasmtime_pooling_allocation_strategy_set(config, pool());
     engine = wasm_engine_new_with_config(config);
     if (!strcmp(words[1], "compile")) return compile(fopen(words[2], "r"), fopen(words[3], "w"));
