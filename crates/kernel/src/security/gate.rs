@@ -153,13 +153,16 @@ impl Security {
         Ok(decision.effect)
     }
 
-    /// Updates the masks that device operations are checked against, if the policy has changed.
+    /// Updates the masks that device operations are checked against, if the policy has changed
+    /// or a tenant has got its first right.
     pub fn enforce(&mut self, handlers: &mut DeviceHandlers) {
-        if self.enforced == Some(self.policy.epoch()) {
-            return;
-        }
-        self.enforced = Some(self.policy.epoch());
-        for subject in Subject::all() {
+        let state = (self.policy.epoch(), handlers.grants().subjects().len());
+        let done = match self.enforced.replace(state) {
+            Some((epoch, count)) if epoch == state.0 => count,
+            _ => 0,
+        };
+        for index in done..state.1 {
+            let subject = handlers.grants().subjects()[index];
             // ADMIN does not apply to devices; the policy is checked for each command that
             // needs it.
             let allowed = self.policy.mandatory_mask(subject);

@@ -66,8 +66,8 @@ impl Lab {
     }
 
     fn subject(&mut self) -> Subject {
-        let place = self.prng.below(Subject::all().count() as u64) as usize;
-        Subject::all().nth(place).unwrap()
+        let place = self.prng.below(super::model::subjects().count() as u64) as usize;
+        super::model::subjects().nth(place).unwrap()
     }
 
     fn capability(&mut self) -> Capability {
