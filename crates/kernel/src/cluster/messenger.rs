@@ -1,5 +1,6 @@
 //! The transport in the kernel: its turn in a tick, datagrams and notices.
 
+use super::bulk::{self, Bulk};
 use super::echo::Echoes;
 use super::guest::Guest;
 use super::traces::{self, Entry as TracedEntry, Gathered, Known, Traces};
@@ -24,7 +25,7 @@ use core::net::IpAddr;
 
 pub const ENTRY: Entry = Entry {
     commands: &[super::commands::ROWS],
-    limits: &[super::transport::OWN, traces::OWN],
+    limits: &[super::transport::OWN, traces::OWN, bulk::OWN],
     ..Entry::of(|around| Box::new(Cluster::new(around)))
 };
 
@@ -44,6 +45,7 @@ struct Member {
     authority_secret: Key,
     echoes: Echoes,
     traces: Traces,
+    bulk: Bulk,
     /// Were datagrams left for the next tick?
     is_behind: bool,
 }
@@ -104,6 +106,11 @@ impl Cluster {
 
     pub fn transport_mut(&mut self) -> Option<&mut Transport> {
         self.member.as_mut().map(|member| &mut *member.transport)
+    }
+
+    /// Streams to other nodes; `None` outside of a cluster.
+    pub fn bulk(&mut self) -> Option<&mut Bulk> {
+        self.member.as_mut().map(|member| &mut member.bulk)
     }
 
     /// What all nodes derive their certificate authority from.
@@ -213,6 +220,7 @@ impl Member {
             authority_secret: sha256(&[b"rayos tls authority", &key]),
             echoes: Echoes::default(),
             traces: Traces::default(),
+            bulk: Bulk::new(u64::from_le_bytes(around.seed())),
             is_behind: false,
         })
     }
@@ -234,6 +242,7 @@ impl Subsystem for Cluster {
                 outlet.release_udp(datagram);
             }
         });
+        member.bulk.receive(now, &mut member.transport);
         member.echoes.receive(now, &mut member.transport);
         member.traces.receive(&mut member.transport, &around.spans);
     }
@@ -280,6 +289,7 @@ impl Subsystem for Cluster {
         };
         around.with(|network: &mut Network, around| {
             let mut outlet = network.outlet(now, &mut around.machine, &mut around.handlers);
+            member.bulk.send(&mut member.transport);
             member.transport.transmit(now, &mut |to, datagram| {
                 // What cannot go there is lost, as on any way.
                 outlet.send_udp(member.socket, to, datagram) != Err(SendError::Busy)
@@ -297,6 +307,7 @@ impl Subsystem for Cluster {
         let deadlines = [
             member.transport.next_deadline(),
             member.echoes.next_deadline(),
+            member.bulk.next_deadline(),
             member.traces.next_deadline(),
         ];
         deadlines.into_iter().flatten().min()
@@ -306,6 +317,7 @@ impl Subsystem for Cluster {
         if let Some(member) = &self.member {
             member.transport.visit_usages(visit);
             visit(&member.echoes.usage());
+            visit(&member.bulk.usage());
             member.traces.visit_usages(visit);
         }
     }

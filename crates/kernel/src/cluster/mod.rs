@@ -1,6 +1,7 @@
 //! What nodes do together.
 
 pub mod bft;
+pub mod bulk;
 mod commands;
 pub mod database;
 mod echo;

@@ -86,6 +86,10 @@ impl Departure {
 }
 
 impl Departures {
+    pub fn backlog(&self) -> usize {
+        self.queue.len()
+    }
+
     pub fn has_room(&self) -> bool {
         self.queue.space() > 0
     }

@@ -35,6 +35,12 @@ impl Transport {
         Ok(())
     }
 
+    /// Messages that are on their way to a node.
+    pub fn backlog(&self, node: u8) -> usize {
+        let peer = self.peers.iter().find(|peer| peer.node == node);
+        peer.map_or(0, |peer| peer.departures.backlog())
+    }
+
     /// Shows the oldest message of a channel with the number of its sender; the next call
     /// forgets it.
     pub fn take(&mut self, channel: Channel) -> Option<(u8, &[u8])> {

@@ -28,6 +28,7 @@ mod window;
 
 pub use admission::GuestId;
 pub use cipher::Key;
+pub use content::PIECE_BYTES;
 pub use datagram::Refusal;
 pub use exchange::Wire;
 pub use join_token::{JoinToken, TokenId};
@@ -46,7 +47,6 @@ use crate::net::carrier::{OwnFrames, OwnMemory};
 use crate::net::packet::Endpoint;
 use admission::Guest;
 use arrivals::Arrivals;
-use content::PIECE_BYTES;
 use core::fmt;
 use core::net::IpAddr;
 use datagram::{Body, Flaw, GREETING_BYTES_MAX, Repr};
@@ -94,16 +94,18 @@ pub enum Channel {
     Traces,
     Notary,
     Images,
+    Bulk,
 }
 
 impl Channel {
-    pub const ALL: [Self; 6] = [
+    pub const ALL: [Self; 7] = [
         Self::Echo,
         Self::Raft,
         Self::Store,
         Self::Traces,
         Self::Notary,
         Self::Images,
+        Self::Bulk,
     ];
 
     fn of(number: u8) -> Option<Self> {
