@@ -210,6 +210,7 @@ impl Member {
             memory_bytes: around.memory().total_bytes,
             seed: around.seed(),
         };
+        let [a, b, c, d, e, f, g, h, ..] = sha256(&[b"rayos streams", &setup.seed]);
         let opened = around.get_mut::<Network>().open_datagrams(CLUSTER_PORT);
         let socket = opened.inspect_err(|error| {
             around.note(Level::Error, "cluster", format_args!("{error}"));
@@ -220,7 +221,7 @@ impl Member {
             authority_secret: sha256(&[b"rayos tls authority", &key]),
             echoes: Echoes::default(),
             traces: Traces::default(),
-            bulk: Bulk::new(u64::from_le_bytes(around.seed())),
+            bulk: Bulk::new(u64::from_le_bytes([a, b, c, d, e, f, g, h])),
             is_behind: false,
         })
     }
