@@ -213,6 +213,9 @@ impl Inlet<'_> {
                 return Fate::Done;
             }
         };
+        if self.maybe_divert(place, &header, packet) {
+            return Fate::Done;
+        }
         let mut place = *place;
         if let Some(reason) = self.misdirected(&mut place, &header) {
             self.drop_at(place.interface, reason);
@@ -251,8 +254,11 @@ impl Inlet<'_> {
             protocol::ICMPV6 => destination.is_multicast(),
             _ => false,
         };
+        // Our own segment comes back if its destination has just moved here.
+        let floats = header.protocol == protocol::TCP && interface.floating.contains(&destination);
         let is_possible = match is_nobody {
             true => may_be_nobody,
+            false if floats => is_valid_source(source),
             false => is_valid_source(source) && !interface.has_address(source),
         };
         if !is_possible || destination.is_loopback() {

@@ -41,6 +41,8 @@ pub struct Interface {
     pub is_up: bool,
     /// IPv4 addresses with the lengths of their networks.
     pub ipv4: Vec<Prefix, IPV4_ADDRESSES_MAX>,
+    /// Those of containers that are here now.
+    pub floating: alloc::vec::Vec<IpAddr>,
     /// IPv6 addresses, and what routers announce.
     pub slaac: Slaac,
     pub counters: InterfaceCounters,
@@ -55,7 +57,10 @@ impl Interface {
     pub fn has_address(&self, address: IpAddr) -> bool {
         match (self.medium, address) {
             (Medium::Loopback, address) => address.is_loopback(),
-            (_, IpAddr::V4(_)) => self.ipv4.iter().any(|own| own.address == address),
+            (_, IpAddr::V4(_)) => {
+                self.ipv4.iter().any(|own| own.address == address)
+                    || self.floating.contains(&address)
+            }
             (_, IpAddr::V6(address)) => self.slaac.has_usable(address),
         }
     }
@@ -180,6 +185,7 @@ impl Interfaces {
             leased_mtu: None,
             is_up: true,
             ipv4: Vec::new(),
+            floating: alloc::vec::Vec::new(),
             slaac: Slaac::default(),
             counters: InterfaceCounters::default(),
             is_primary: false,

@@ -239,6 +239,7 @@ fn interface(name: &str, port: usize, tenant: Tenant, hardware: EthernetAddress)
         leased_mtu: None,
         is_up: false,
         ipv4: Vec::new(),
+        floating: alloc::vec::Vec::new(),
         slaac: Slaac::default(),
         counters: InterfaceCounters::default(),
         is_primary: false,

@@ -34,6 +34,7 @@ mod discovery;
 pub mod dns;
 pub mod fairness;
 pub mod firewall;
+mod floating;
 mod frame_port;
 pub mod http;
 pub mod http2;

@@ -68,15 +68,17 @@ impl Outlet<'_> {
         on: Option<usize>,
     ) -> Option<Leg> {
         let interfaces = &self.stack.interfaces;
-        if interfaces.owner(tenant, destination).is_some() {
-            let interface = interfaces.get(LOOPBACK)?;
+        // A floating address may leave, so its clients here act as if it were on another node.
+        let node = self.stack.floating.routes.get(&destination).copied();
+        if let Some(owner) = interfaces.owner(tenant, destination) {
+            let interface = interfaces.get(node.map_or(LOOPBACK, |_| owner))?;
             return Some(Leg {
                 interface: LOOPBACK,
                 tenant,
-                source: source.unwrap_or(destination),
+                source: source.or(node).unwrap_or(destination),
                 destination,
                 hop: Hop::Loopback,
-                mtu: interface.mtu(),
+                mtu: interface.mtu().min(interfaces.get(LOOPBACK)?.port_mtu),
             });
         }
         let is_usable = |index: usize| {
@@ -87,7 +89,7 @@ impl Outlet<'_> {
                 interface.is_up && interface.tenant == tenant && is_chosen && has_source
             })
         };
-        let (index, hop) = self.next_hop(destination, is_usable)?;
+        let (index, hop) = self.next_hop(node.unwrap_or(destination), is_usable)?;
         let interface = interfaces.get(index)?;
         let mtu = interface.mtu_to(destination);
         let path = self.stack.paths.get(self.now, destination);

@@ -2,6 +2,7 @@
 
 use crate::base::tenant::Tenant;
 use core::net::IpAddr;
+use serde::{Deserialize, Serialize};
 
 /// Seen from this machine.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -20,7 +21,7 @@ impl Direction {
 }
 
 /// An address with its port.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct Endpoint {
     pub address: IpAddr,
     pub port: u16,

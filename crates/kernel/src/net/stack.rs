@@ -4,6 +4,7 @@ use super::carrier::{Carrier, OwnFrames, OwnMemory};
 use super::conflict::Conflicts;
 use super::counters::{DropReason, Protocols};
 use super::firewall::Firewall;
+use super::floating::Floating;
 use super::interface::{Interfaces, LOOPBACK};
 use super::neighbours::Neighbours;
 use super::packet::Direction;
@@ -33,6 +34,7 @@ pub struct Stack {
     pub neighbours: Neighbours,
     pub conflicts: Conflicts,
     pub routes: Routes,
+    pub floating: Floating,
     pub paths: PathMtus,
     pub reassembly: Reassembly,
     pub udp: Udp,
@@ -62,6 +64,7 @@ impl Stack {
             neighbours: Neighbours::new(prng.next_u64()),
             conflicts: Conflicts::default(),
             routes: Routes::default(),
+            floating: Floating::default(),
             paths: PathMtus::default(),
             reassembly: Reassembly::default(),
             udp: Udp::default(),

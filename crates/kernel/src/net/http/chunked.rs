@@ -1,13 +1,14 @@
 //! Decodes a chunked body as it arrives (RFC 9112, 7.1).
 
 use crate::limits::HTTP_HEADER_BYTES_MAX;
+use serde::{Deserialize, Serialize};
 
 /// Extensions of one chunk and all trailers may have so many bytes; they mean nothing here.
 const IGNORED_BYTES_MAX: usize = 1024;
 /// More digits are no size of anything that fits a machine.
 const SIZE_DIGITS_MAX: usize = 12;
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 enum Place {
     Size {
         digits: usize,
@@ -27,7 +28,7 @@ enum Place {
 pub struct BadChunk;
 
 /// Where in a body in chunks the next byte stands.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Chunked {
     place: Place,
     /// Of the chunk: its size, and then what is missing of it.

@@ -1,6 +1,7 @@
 //! The TCP header with its options: read once, written once.
 
 use super::sequence::Sequence;
+use serde::{Deserialize, Serialize};
 
 pub const HEADER_BYTES: usize = 20;
 /// The header's length is counted in 15 words at most.
@@ -25,14 +26,14 @@ pub mod flags {
 pub type Range = (Sequence, Sequence);
 
 /// The sender's clock, and the one of ours that it has seen last.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Timestamps {
     pub value: u32,
     pub echo: u32,
 }
 
 /// What stands in a header, whichever way it goes.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Header {
     pub sequence: Sequence,
     pub acknowledgement: Sequence,
@@ -42,6 +43,7 @@ pub struct Header {
     pub window_shift: Option<u8>,
     pub is_sack_permitted: bool,
     pub timestamps: Option<Timestamps>,
+    #[serde(skip)]
     pub sack: SackBlocks,
 }
 

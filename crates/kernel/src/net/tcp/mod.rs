@@ -31,6 +31,7 @@ mod replies;
 mod ring;
 mod room;
 mod round_trip;
+mod saved;
 mod secret;
 mod sender;
 mod sequence;
@@ -46,6 +47,7 @@ mod types;
 mod view;
 
 pub use round_trip::RoundTrip;
+pub use saved::{SavedConnection, SavedPort};
 pub use types::{
     Audience, ConnectionId, End, Event, ListenerId, Options, StateName, Status, TcpError,
 };

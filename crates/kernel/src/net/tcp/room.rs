@@ -188,6 +188,19 @@ impl Tcp {
         self.look_at(index);
     }
 
+    /// Ends the connections that wait for addresses which exist no more, so that their users can try elsewhere.
+    pub fn give_up_on(&mut self, is_gone: impl Fn(core::net::IpAddr) -> bool) {
+        for index in self.table.indexes() {
+            if let Some(connection) = self.table.get_mut(index)
+                && !connection.receiver.is_ended
+                && is_gone(connection.flow.remote.address)
+            {
+                connection.end_with(End::HostUnreachable);
+                self.settle_ended(index);
+            }
+        }
+    }
+
     /// Breaks off connections because somebody says so.
     pub fn kill(&mut self, filter: ConnectionFilter) {
         for index in self.table.indexes() {

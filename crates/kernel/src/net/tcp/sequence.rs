@@ -1,9 +1,10 @@
 //! Sequence numbers: 32 bits that wrap (RFC 9293, section 3.4).
 
 use core::ops::{Add, Sub};
+use serde::{Deserialize, Serialize};
 
 /// A place in the endless stream of one direction.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Sequence(u32);
 
 impl Sequence {

@@ -80,6 +80,15 @@ impl Peer {
 
 /// Sends `bytes` each way and returns the simulated time that it took.
 fn transfer(world: &mut World, bytes: [usize; 2]) -> Duration {
+    transfer_with(world, bytes, |_, _| {})
+}
+
+/// `meddle` gets the server's end before each step.
+fn transfer_with(
+    world: &mut World,
+    bytes: [usize; 2],
+    meddle: fn(&mut World, &mut ConnectionId),
+) -> Duration {
     let before = usages(world);
     let (client, server) = world.open();
     let start = world.now;
@@ -89,6 +98,7 @@ fn transfer(world: &mut World, bytes: [usize; 2]) -> Duration {
     ];
     let deadline = world.now + Duration::from_secs(20_000);
     loop {
+        meddle(world, &mut peers[1].id);
         for (peer, tcp) in peers.iter_mut().zip(&mut world.sides) {
             peer.act(tcp);
         }
@@ -300,4 +310,42 @@ fn two_streams_share_a_line() {
     std::println!("shares {counted:?}, Jain's index {fairness:.3}");
     assert!(fairness > 0.9, "one takes all: {counted:?}");
     assert!(total > 60 * 2_500_000 * 85 / 100, "the line is not full");
+}
+
+#[test]
+fn a_connection_goes_on_wherever_it_is_saved_and_restored() {
+    for seed in 0..60 {
+        let mut world = World::new(seed, rough(seed));
+        transfer_with(&mut world, [seed as usize * 2_000, 60_000], |world, id| {
+            if world.wire.prng.one_in(20)
+                && let Some(saved) = world.sides[1].save(world.now, *id)
+            {
+                *id = world.sides[1].restore(world.now, &saved).unwrap();
+            }
+        });
+    }
+}
+
+#[test]
+fn a_port_moves_with_connections_that_are_opening_waiting_or_closing() {
+    let mut world = World::new(1, Weather::default());
+    let client = world.connect();
+    let (_, port) = world.sides[0].endpoints(client).unwrap();
+    world.sides[0].write(client, b"question");
+    for step in 0..40 {
+        world.run_for(Duration::from_millis(3));
+        if step == 20 {
+            let tcp = &mut world.sides[1];
+            let server = tcp.accept(world.listener).unwrap();
+            assert_eq!(tcp.readable(server), b"question");
+            tcp.write(server, b"answer");
+            tcp.release(server);
+        }
+        let saved = world.sides[1].save_port(world.now, port);
+        [_, world.sides[1]] = World::with_memory(1, Weather::default(), [1 << 20; 2]).sides;
+        world.sides[1].restore_port(world.now, &saved);
+    }
+    let tcp = &world.sides[0];
+    assert_eq!(tcp.readable(client), b"answer");
+    assert_eq!(tcp.status(client).unwrap().state.name(), "close-wait");
 }
