@@ -16,6 +16,7 @@ pub mod image;
 pub mod kernel;
 pub mod kernel_digests;
 pub mod linux;
+pub mod migratable;
 pub mod namespace;
 pub mod outcome;
 pub mod process;

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use clap::{Parser, Subcommand};
 use xtask::{
     attest, bench, cluster, compile, delegate, demo, doctor, exec, flash, guest, image, kernel,
-    outcome, run, sim, suite,
+    migratable, outcome, run, sim, suite,
 };
 
 #[derive(Parser)]
@@ -26,6 +26,7 @@ enum Task {
     Cluster(cluster::Options),
     Demo(demo::Options),
     Compile(compile::Options),
+    Migratable(migratable::Options),
     Attest(attest::Options),
     Test(suite::Options),
     /// Check the source code against the project's rules
@@ -53,6 +54,7 @@ fn main() -> ExitCode {
         Task::Cluster(options) => cluster::command(&options),
         Task::Demo(options) => demo::command(&options),
         Task::Compile(options) => compile::command(&options),
+        Task::Migratable(options) => migratable::command(&options),
         Task::Attest(options) => attest::command(&options),
         Task::Exec(options) => exec::command(&options),
         Task::Sim(options) => sim::command(&options),

@@ -354,6 +354,13 @@ pub static NEEDS: &[Need] = &[
         remedy: |system| system.packages(&["wrk"]),
     },
     Need {
+        name: "wasm-opt",
+        purposes: &[Purpose::Tests],
+        serves: "prepares programs for live migration",
+        probe: || version("wasm-opt", "--version", "wasm-opt version "),
+        remedy: |system| system.packages(&["binaryen"]),
+    },
+    Need {
         name: "fio",
         purposes: &[Purpose::Benchmarks],
         serves: "reads and writes the Linux guest's disk",

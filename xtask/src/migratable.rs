@@ -1,0 +1,118 @@
+//! `migratable`: prepares a WebAssembly program so that nodes can save it while it runs.
+//!
+//! Binaryen's Asyncify lets it unwind its stack at each system call. Its globals are exported under the names that
+//! `workloads/containers/migration/transit.rs` of the kernel looks for.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::{Command, ExitCode};
+
+use anyhow::{Context, bail};
+
+use crate::examples::succeed;
+use crate::outcome::Outcome;
+use crate::process;
+use crate::workspace::Scratch;
+
+/// What compilers use by default. Stripped programs do not say so themselves.
+const FEATURES: [&str; 7] = [
+    "bulk-memory",
+    "multivalue",
+    "mutable-globals",
+    "nontrapping-float-to-int",
+    "reference-types",
+    "sign-ext",
+    "simd",
+];
+/// The destination builds tables from the image, so they must stay as they were at the start.
+const TABLE_CHANGES: [&str; 5] = [
+    "table.set",
+    "table.grow",
+    "table.fill",
+    "table.copy",
+    "table.init",
+];
+
+/// Prepare a WebAssembly program for live migration
+#[derive(clap::Args, Debug)]
+pub struct Options {
+    /// The program
+    file: PathBuf,
+    /// Where the prepared one goes; it may be the same file
+    output: PathBuf,
+}
+
+pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
+    prepare(&options.file, &options.output)?;
+    println!("{}", options.output.display());
+    Ok(Outcome::Success.into())
+}
+
+pub fn prepare(module: &Path, output: &Path) -> anyhow::Result<()> {
+    let tool = process::find_program("wasm-opt")
+        .context("wasm-opt is missing; install the package binaryen")?;
+    let run = |from: &Path, options: &[&str], to: &Path| {
+        let features = FEATURES.map(|it| format!("--enable-{it}"));
+        succeed(
+            Command::new(&tool)
+                .args(features)
+                .args(options)
+                .arg(from)
+                .arg("-o")
+                .arg(to),
+        )
+    };
+    let scratch = Scratch::new()?;
+    let text = scratch.path().join("program.wat");
+    run(
+        module,
+        &["--strip-dwarf", "--asyncify", "-O1", "--emit-text"],
+        &text,
+    )?;
+    fs::write(&text, export_globals(&fs::read_to_string(&text)?)?)?;
+    run(&text, &[], output)
+}
+
+/// Binaryen writes each global and each instruction at the start of a line.
+fn export_globals(text: &str) -> anyhow::Result<String> {
+    let (mut result, mut numbers) = (String::new(), (0..).map(|it| format!("global.{it}")));
+    for line in text.lines() {
+        result.extend([line, "\n"]);
+        let words: Vec<_> = line
+            .split([' ', '(', ')'])
+            .filter(|it| !it.is_empty())
+            .take(4)
+            .collect();
+        let name = match words[..] {
+            ["global", "$__asyncify_state", ..] => "state".into(),
+            ["global", "$__asyncify_data", ..] => "stack".into(),
+            ["global", _, "mut", "i32" | "i64" | "f32" | "f64"] => {
+                numbers.next().unwrap_or_default()
+            }
+            ["global", _, "mut", kind] => {
+                bail!("the program has a global of the type {kind}, which cannot be saved")
+            }
+            [first, ..] if TABLE_CHANGES.contains(&first) => {
+                bail!("the program uses {first}; changed tables cannot be saved")
+            }
+            _ => continue,
+        };
+        result += &format!("(export \"rayos.{name}\" (global {}))\n", words[1]);
+    }
+    Ok(result)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn state_that_cannot_be_saved_is_refused() {
+        for line in [
+            " (global $a (mut funcref) (ref.null func))",
+            "  (table.set $0",
+        ] {
+            assert!(export_globals(line).is_err(), "{line}");
+        }
+    }
+}
