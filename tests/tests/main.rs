@@ -22,6 +22,7 @@ mod laboratory;
 mod mesh;
 mod mesh_pressure;
 mod mesh_tls;
+mod migration;
 mod network;
 mod notary;
 mod power_cut;

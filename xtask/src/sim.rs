@@ -28,7 +28,10 @@ enum World {
     Operations,
 
     /// Compare how tightly and how fast the scheduler's strategies pack containers
-    Schedule,
+    Schedule {
+        /// Recorded requests instead of generated ones: a line each, with CPU and memory as fractions of a node
+        file: Option<String>,
+    },
 }
 
 pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
@@ -37,7 +40,7 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
             scheduler,
             workload,
         } => vec!["io", scheduler, workload],
-        World::Schedule => vec!["schedule"],
+        World::Schedule { file } => ["schedule"].into_iter().chain(file.as_deref()).collect(),
         World::Operations => vec!["operations"],
     };
     delegate::run("rayos-sim", words)

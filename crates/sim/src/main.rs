@@ -8,8 +8,7 @@ use rayos_sim::schedulers::{self, Workload};
 use std::io::{self, Write};
 use std::process::ExitCode;
 
-const USAGE: &str =
-    "usage: rayos-sim io [SCHEDULER|all] [WORKLOAD], rayos-sim operations, or rayos-sim schedule";
+const USAGE: &str = "usage: rayos-sim io [SCHEDULER|all] [WORKLOAD], rayos-sim operations, or rayos-sim schedule [FILE]";
 
 fn main() -> ExitCode {
     let words: Vec<String> = std::env::args().skip(1).collect();
@@ -17,6 +16,13 @@ fn main() -> ExitCode {
     let [policy, workload] = match words[..] {
         ["operations"] => return show(&operations::measure()),
         ["schedule"] => return show(&rayos_sim::packing::compare()),
+        ["schedule", file] => {
+            let text = std::fs::read_to_string(file).map_err(|error| error.to_string());
+            return match text.and_then(|text| rayos_sim::packing::replay(&text)) {
+                Ok(report) => show(&report),
+                Err(why) => refuse(&format!("{file}: {why}")),
+            };
+        }
         ["io"] => ["all", "all"],
         ["io", policy] => [policy, "all"],
         ["io", policy, workload] => [policy, workload],

@@ -9,7 +9,7 @@ use rayos_kernel::base::time::Duration;
 use rayos_kernel::workloads::schedule::REPLICAS_MAX;
 use rayos_kernel::workloads::schedule::placement::Request;
 use rayos_kernel::workloads::schedule::state::{
-    Needs, NodeReport, Phase, Replica, Resources, State, Strategy,
+    Needs, NodeReport, Replica, Resources, State, Strategy,
 };
 use std::time::Instant;
 
@@ -17,11 +17,14 @@ const NODE: Resources = Resources {
     cpu_percent: 800,
     memory_bytes: 800 << 20,
     containers: 128,
+    ..Resources::NONE
 };
 const SEEDS: u64 = 10;
 
 /// Draws CPU in percent and memory in MiB.
 type Sizes = fn(&mut Prng) -> (u64, u64);
+/// The requests of one cluster.
+type Run = Vec<(u64, u64)>;
 
 const WORKLOADS: [(&str, Sizes); 2] = [
     ("uniform", |prng| (1 + prng.below(95), 1 + prng.below(95))),
@@ -34,6 +37,45 @@ const WORKLOADS: [(&str, Sizes); 2] = [
 ];
 
 pub fn compare() -> Report {
+    let runs = |sizes: Sizes| {
+        let run = |mut prng| (0..REPLICAS_MAX).map(|_| sizes(&mut prng)).collect();
+        (0..SEEDS).map(Prng::new).map(run).collect()
+    };
+    pack(&WORKLOADS.map(|(name, sizes)| (name, runs(sizes))))
+}
+
+/// Each line has CPU and memory as fractions of a node, such as `0.125,0.03`. Each 512 lines are one cluster.
+pub fn replay(text: &str) -> Result<Report, String> {
+    let share = |word: &str, whole: u64| {
+        let share = word
+            .trim()
+            .parse::<f64>()
+            .ok()
+            .filter(|it| (0.0..=1.0).contains(it))?;
+        Some((share * whole as f64).ceil() as u64)
+    };
+    let sizes = text.lines().zip(1..).map(|(line, number)| {
+        let size = line.split_once(',').and_then(|(cpu, memory)| {
+            share(cpu, NODE.cpu_percent).zip(share(memory, NODE.memory_bytes >> 20))
+        });
+        size.ok_or(format!(
+            "line {number}: expected two numbers from 0 to 1, such as 0.125,0.03"
+        ))
+    });
+    let sizes = sizes.collect::<Result<Run, _>>()?;
+    let runs: Vec<_> = sizes.chunks(REPLICAS_MAX).map(Run::from).collect();
+    let is_too_large = |run: &Run| {
+        Strategy::ALL
+            .iter()
+            .any(|it| !fits(&requests(run), u8::MAX - 1, *it, &mut Vec::new()))
+    };
+    if runs.is_empty() || runs.iter().any(is_too_large) {
+        return Err("expected requests that fit into 1 to 254 nodes".into());
+    }
+    Ok(pack(&[("recorded", runs)]))
+}
+
+fn pack(workloads: &[(&str, Vec<Run>)]) -> Report {
     let mut report = Report::new();
     let columns = &[
         "requests",
@@ -45,11 +87,11 @@ pub fn compare() -> Report {
         "decision_p99_ns",
     ];
     let mut table = report.table("packing", columns);
-    for (name, sizes) in WORKLOADS {
+    for &(name, ref runs) in workloads {
         for strategy in Strategy::ALL {
             let (mut nodes, mut bound, mut times) = (0, 0, Vec::new());
-            for seed in 0..SEEDS {
-                let requests = requests(sizes, seed);
+            for run in runs {
+                let requests = requests(run);
                 let sum = requests
                     .iter()
                     .fold(Resources::default(), |sum, it| sum.plus(it.resources));
@@ -79,21 +121,18 @@ pub fn compare() -> Report {
     report
 }
 
-fn requests(sizes: Sizes, seed: u64) -> Vec<Needs> {
-    let mut prng = Prng::new(seed);
-    let request = |number| {
-        let (cpu_percent, mebibytes) = sizes(&mut prng);
-        Needs {
-            resources: Resources {
-                cpu_percent,
-                memory_bytes: mebibytes << 20,
-                containers: 1,
-            },
-            group: format!("service-{number}"),
-            ..Needs::default()
-        }
+fn requests(run: &Run) -> Vec<Needs> {
+    let request = |(number, &(cpu_percent, mebibytes)): (usize, &(u64, u64))| Needs {
+        resources: Resources {
+            cpu_percent,
+            memory_bytes: mebibytes << 20,
+            containers: 1,
+            ..Resources::NONE
+        },
+        group: format!("service-{number}"),
+        ..Needs::default()
     };
-    (0..REPLICAS_MAX).map(request).collect()
+    run.iter().enumerate().map(request).collect()
 }
 
 fn fits(requests: &[Needs], nodes: u8, strategy: Strategy, times: &mut Vec<Duration>) -> bool {
@@ -123,7 +162,7 @@ fn fits(requests: &[Needs], nodes: u8, strategy: Strategy, times: &mut Vec<Durat
             revision: 0,
             node,
             needs,
-            phase: Phase::Active,
+            ..Replica::default()
         });
     }
     true

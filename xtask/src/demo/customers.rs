@@ -1,14 +1,16 @@
-//! Clients that ask all services of the shop, one request after the other.
+//! Clients that ask all services of the shop, and `wrk` if it is installed.
 
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, TcpStream};
+use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use std::{fmt, thread};
 
-use anyhow::ensure;
+use anyhow::{Context, ensure};
 
 use super::SERVICES;
+use crate::process;
 
 const ANSWER_WITHIN: Duration = Duration::from_secs(30);
 
@@ -29,11 +31,63 @@ impl fmt::Display for Tally {
     }
 }
 
+impl Tally {
+    fn add_wrk(&mut self, wrk: Child) -> anyhow::Result<()> {
+        // Interrupted, it prints its summary.
+        Command::new("sh")
+            .args(["-c", &format!("kill -INT {}", wrk.id())])
+            .status()?;
+        let summary = String::from_utf8(wrk.wait_with_output()?.stdout)?;
+        let count = summary
+            .lines()
+            .find_map(|it| it.trim().split_once(" requests in"));
+        self.answered += count
+            .context("wrk has printed no summary")?
+            .0
+            .parse::<usize>()?;
+        for line in summary
+            .lines()
+            .filter(|it| it.contains("Socket errors") || it.contains("Non-2xx"))
+        {
+            let count = line
+                .split([' ', ','])
+                .filter_map(|it| it.parse::<usize>().ok())
+                .sum();
+            self.answered -= if line.contains("Non-2xx") { count } else { 0 };
+            self.failures
+                .extend(vec![format!("wrk: {}", line.trim()); count]);
+        }
+        Ok(())
+    }
+}
+
+fn start_wrk(port: u16) -> Option<std::io::Result<Child>> {
+    let mut wrk = process::dying_with_parent(&process::find_program("wrk")?);
+    wrk.args([
+        "-t1",
+        "-c2",
+        "-d10m",
+        "--timeout",
+        "30s",
+        "-H",
+        "Host: shop",
+    ]);
+    Some(
+        wrk.arg(format!("http://127.0.0.1:{port}/"))
+            .stdout(Stdio::piped())
+            .spawn(),
+    )
+}
+
 /// Runs one client at each port for as long as `work` takes.
 pub fn during<T>(
     ports: &[u16],
     work: impl FnOnce() -> anyhow::Result<T>,
 ) -> anyhow::Result<(T, Tally)> {
+    let wrks = ports
+        .iter()
+        .filter_map(|port| start_wrk(*port))
+        .collect::<Result<Vec<_>, _>>()?;
     let is_over = AtomicBool::new(false);
     let client = |port: u16| {
         let services = SERVICES
@@ -52,6 +106,9 @@ pub fn during<T>(
         let result = work();
         is_over.store(true, Ordering::Relaxed);
         let mut tally = Tally::default();
+        for wrk in wrks {
+            tally.add_wrk(wrk)?;
+        }
         for client in clients {
             for answer in client
                 .join()

@@ -44,15 +44,7 @@ pub fn command(_: &Options) -> anyhow::Result<ExitCode> {
 /// Plays all steps with this HTTP handler, and prints what each took. A request that fails in a planned step is an error.
 pub fn show(program: Vec<u8>) -> anyhow::Result<Cluster> {
     let began = Instant::now();
-    let mut plan = Plan::new(3);
-    plan.machine = plan
-        .machine
-        .memory_mib(256)
-        .setting("founders=3 store=open");
-    let mut demo = Demo {
-        cluster: Cluster::boot(&plan)?,
-        at: 1,
-    };
+    let mut demo = Demo::boot("")?;
     let leader = demo.leader()?;
     println!(
         "booted 3 nodes in {:.1?}; node {leader} leads",
@@ -63,18 +55,7 @@ pub fn show(program: Vec<u8>) -> anyhow::Result<Cluster> {
         "rolled out a new version of shop",
         &format!("{} --env VERSION=2", run_line("shop")),
     )?;
-    let first = demo
-        .rows("schedule containers")?
-        .into_iter()
-        .find(|it| it["node"] != 2);
-    let name = first
-        .as_ref()
-        .and_then(|it| it["name"].as_str())
-        .context("no container to move")?;
-    demo.change(
-        &format!("moved {name} to node 2"),
-        &format!("schedule move {name} 2"),
-    )?;
+    demo.migrate()?;
     demo.kill_leader()?;
     let node = demo.at;
     demo.change(
@@ -95,16 +76,38 @@ fn run_line(service: &str) -> String {
     )
 }
 
-struct Demo {
-    cluster: Cluster,
+/// Three nodes, and the shell of one of them.
+pub struct Demo {
+    pub cluster: Cluster,
     /// The node whose shell is used.
-    at: u8,
+    pub at: u8,
 }
 
 impl Demo {
+    /// Waits until a node leads.
+    pub fn boot(settings: &str) -> anyhow::Result<Self> {
+        let mut plan = Plan::new(3);
+        plan.machine = plan
+            .machine
+            .memory_mib(256)
+            .setting(&format!("founders=3 store=open {settings}"));
+        let mut demo = Self {
+            cluster: Cluster::boot(&plan)?,
+            at: 1,
+        };
+        demo.leader()?;
+        Ok(demo)
+    }
+
+    pub fn pull(&mut self, image: &str, program: Vec<u8>) -> anyhow::Result<()> {
+        let (port, _) = serve_once(program)?;
+        self.ask(&format!("containers pull http://10.0.2.2:{port}/ {image}"))
+            .map(drop)
+    }
+
     fn deploy(&mut self, program: Vec<u8>) -> anyhow::Result<()> {
-        let (began, (port, _)) = (Instant::now(), serve_once(program)?);
-        self.ask(&format!("containers pull http://10.0.2.2:{port}/ web"))?;
+        let began = Instant::now();
+        self.pull("web", program)?;
         for service in SERVICES {
             self.ask(&run_line(service))?;
         }
@@ -133,6 +136,23 @@ impl Demo {
             self.until(line, Self::is_settled)
         })?;
         println!("{done} in {took:.1?}: {tally}");
+        ensure!(tally.failures.is_empty(), "{}", tally.failures[0]);
+        Ok(())
+    }
+
+    fn migrate(&mut self) -> anyhow::Result<()> {
+        let rows = self.rows("schedule containers")?;
+        let mut names = rows
+            .iter()
+            .filter(|it| it["node"] != 2)
+            .filter_map(|it| it["name"].as_str());
+        let name = names
+            .find(|it| it.starts_with("shop"))
+            .context("no container to migrate")?;
+        let (answer, tally) = customers::during(&self.entrances(None), || {
+            self.ask(&format!("schedule migrate {name} 2"))
+        })?;
+        println!("{}: {tally}", answer.trim());
         ensure!(tally.failures.is_empty(), "{}", tally.failures[0]);
         Ok(())
     }
@@ -215,7 +235,7 @@ impl Demo {
             .any(|it| it["alert"] == "node-down" && it["state"] == "firing"))
     }
 
-    fn until(
+    pub fn until(
         &mut self,
         what: &str,
         mut holds: impl FnMut(&mut Self) -> anyhow::Result<bool>,
@@ -225,21 +245,21 @@ impl Demo {
             ensure!(
                 began.elapsed() < STEP_WITHIN,
                 "timed out: {what}\n{}",
-                self.ask("schedule containers; schedule nodes")?
+                self.ask("schedule containers; schedule nodes; schedule migration")?
             );
             std::thread::sleep(LOOK_EVERY);
         }
         Ok(began.elapsed())
     }
 
-    fn ask(&mut self, line: &str) -> anyhow::Result<String> {
+    pub fn ask(&mut self, line: &str) -> anyhow::Result<String> {
         let answer = self.cluster.run(self.at, line)?;
         ensure!(answer.ok, "{line}: {}", answer.output.trim());
         Ok(answer.output)
     }
 
     /// The rows of the table with which an answer begins, by the names of its columns.
-    fn rows(&mut self, command: &str) -> anyhow::Result<Vec<Map<String, Value>>> {
+    pub fn rows(&mut self, command: &str) -> anyhow::Result<Vec<Map<String, Value>>> {
         let answer: Value = serde_json::from_str(&self.ask(&format!("{command} | json"))?)?;
         let items = |value: &Value| value.as_array().cloned().unwrap_or_default();
         let table = &answer["report"][0];

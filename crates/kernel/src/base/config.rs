@@ -191,6 +191,7 @@ impl Config {
             "cluster-key" => self.cluster.key = Some(Secret::parse(value)?),
             "peers" => self.cluster.peers = membership::parse_peers(value)?,
             "region" => self.cluster.region = Some(membership::parse_region(value)?),
+            "link" => self.cluster.link_mbit_per_s = Some(membership::parse_link(value)?),
             "founders" => self.cluster.founders = Some(membership::parse_founders(value)?),
             "store" => self.is_store_open = parse_store(value)?,
             "alert" => self.add_alert(value)?,

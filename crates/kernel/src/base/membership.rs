@@ -23,6 +23,8 @@ pub struct Membership {
     pub peers: Vec<IpAddr, CLUSTER_ADDRESSES_MAX>,
     /// The mesh prefers instances in this region.
     pub region: Option<Region>,
+    /// What scheduled containers may reserve; virtual network cards do not tell their speed.
+    pub link_mbit_per_s: Option<u32>,
 }
 
 impl Membership {
@@ -32,12 +34,22 @@ impl Membership {
         founders: None,
         peers: Vec::new(),
         region: None,
+        link_mbit_per_s: None,
     };
 
     /// The address of the second network port.
     pub fn address(&self) -> Option<Ipv4Addr> {
         Some(Ipv4Addr::new(10, 77, 0, self.node?))
     }
+}
+
+/// Is it the address of a node's second port?
+pub const fn is_on_cluster_network(address: IpAddr) -> bool {
+    matches!(address, IpAddr::V4(address) if matches!(address.octets(), [10, 77, 0, _]))
+}
+
+pub fn parse_link(value: &str) -> Result<u32, &'static str> {
+    value.parse().map_err(|_| "must be a number of Mbit/s")
 }
 
 pub fn parse_node(value: &str) -> Result<u8, &'static str> {

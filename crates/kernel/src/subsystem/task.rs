@@ -8,6 +8,7 @@
 use super::answer::{Answer, Reply, question};
 use super::around::Around;
 use super::failure::Failure;
+use crate::base::machine::PowerAction;
 use crate::base::report::Report;
 use crate::base::time::{Duration, Instant};
 use alloc::boxed::Box;
@@ -60,6 +61,8 @@ pub enum Purpose {
     Run,
     /// It is the text of this file, which is to be edited.
     Edited(Box<str>),
+    /// It is shown, and then the power goes.
+    Power(PowerAction),
 }
 
 /// A handler that goes on later.

@@ -8,7 +8,7 @@ use rayos_sim::{DiskSettings, Settings, World, programs};
 const SECOND: Duration = Duration::from_secs(1);
 const FILE: &str = "services:\n  one:\n    image: web.wasm\n    expose: [80]\n    deploy:\n      exclusive: true\n";
 
-fn cluster(lan: &Segment) -> World {
+pub fn empty_cluster(lan: &Segment) -> World {
     let machine = |node: u64| Settings {
         seed: node,
         command_line: format!(
@@ -22,6 +22,11 @@ fn cluster(lan: &Segment) -> World {
     world.run_for(SECOND);
     (0..3).for_each(|node| world.lay_out(node, "disk0"));
     world.run_for(SECOND);
+    world
+}
+
+fn cluster(lan: &Segment) -> World {
+    let mut world = empty_cluster(lan);
     // A custom section of 2^17 bytes: the image travels in several parts.
     let program = [
         programs::compile("web").unwrap(),
@@ -34,6 +39,10 @@ fn cluster(lan: &Segment) -> World {
     assert_eq!(
         world.answer_of(2, "schedule apply one.yaml"),
         "created one\n"
+    );
+    assert_eq!(
+        world.answer_of(2, "containers apply one.yaml"),
+        "unchanged one\n"
     );
     world
 }
@@ -89,4 +98,14 @@ fn an_exclusive_container_is_replaced_within_5_s_and_never_runs_twice() {
         }
         assert_eq!(watch(&mut world, None), host);
     }
+}
+
+#[test]
+fn without_a_disk_the_error_names_the_disk() {
+    let mut world = World::single(Settings {
+        command_line: "shell=framed".into(),
+        ..Settings::default()
+    });
+    let answer = world.ask(0, "schedule run web").text;
+    assert!(answer.contains("no disk is formatted"), "{answer}");
 }

@@ -3,6 +3,7 @@
 use rayos_kernel::base::prng::Prng;
 use rayos_kernel::base::time::{Duration, Instant};
 use rayos_kernel::workloads::schedule::lease::{BEAT_EVERY, Duty, Leases};
+use rayos_kernel::workloads::schedule::migrator::{Migrator, Mover};
 use rayos_kernel::workloads::schedule::planner::next_plan;
 use rayos_kernel::workloads::schedule::state::*;
 use std::collections::BTreeMap;
@@ -12,6 +13,7 @@ pub const CAPACITY: Resources = Resources {
     cpu_percent: 100,
     memory_bytes: 100,
     containers: 8,
+    ..Resources::NONE
 };
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -21,6 +23,7 @@ pub enum Bug {
     NobodyIsGone,
     GroupsAreIgnored,
     MemoryIsIgnored,
+    StartsWhileMigrating,
 }
 
 enum Write {
@@ -38,12 +41,55 @@ pub struct Node {
     pub drift: u64,
     pub running: BTreeMap<ReplicaId, (Replica, Status)>,
     pub state: State,
+    number: NodeNumber,
     applied: usize,
     leases: Leases,
+    migrator: Migrator,
+    transfer: Option<Transfer>,
     is_stale: bool,
     reported: Option<Instant>,
     /// The beat of the report that is on its way.
     awaited: Option<u64>,
+}
+
+/// A node's side of a migration.
+struct Transfer {
+    replica: Replica,
+    is_source: bool,
+    outcome: Option<Outcome>,
+}
+
+impl Mover for Node {
+    fn has(&self, replica: &Replica) -> bool {
+        self.running.contains_key(&replica.id)
+    }
+
+    fn maybe_begin(&mut self, replica: &Replica, _: Migration) -> Result<bool, String> {
+        let is_source = replica.node == self.number;
+        if is_source && !self.has(replica) {
+            return Err("it has stopped".into());
+        }
+        self.transfer = Some(Transfer {
+            replica: replica.clone(),
+            is_source,
+            outcome: None,
+        });
+        Ok(true)
+    }
+
+    fn cancel(&mut self, why: String) {
+        if let Some(it) = &mut self.transfer {
+            it.outcome.get_or_insert(if it.is_source {
+                Outcome::Kept(why)
+            } else {
+                Outcome::Missed(why)
+            });
+        }
+    }
+
+    fn take_outcome(&mut self) -> Option<Outcome> {
+        self.transfer.take_if(|it| it.outcome.is_some())?.outcome
+    }
 }
 
 pub struct Model {
@@ -61,6 +107,7 @@ impl Model {
     pub fn new(prng: Prng, nodes: usize, bug: Option<Bug>) -> Self {
         let nodes = (0..nodes)
             .map(|place| Node {
+                number: place as NodeNumber + 1,
                 leads: place == 0,
                 ..Node::default()
             })
@@ -91,6 +138,9 @@ impl Model {
     /// With `is_late`, writes overtake each other and nodes lag behind the log.
     pub fn step(&mut self, is_late: bool) {
         self.steps += 1;
+        for source in 0..self.nodes.len() {
+            self.hand_over(source, is_late);
+        }
         let arrived = self.sent.extract_if(.., |(from, _)| {
             !(self.nodes[*from].is_cut || is_late && self.prng.one_in(2))
         });
@@ -106,7 +156,10 @@ impl Model {
             if !(node.is_cut || is_late && self.prng.one_in(3)) {
                 node.read(now, &self.log, self.bug);
             }
-            let number = place as NodeNumber + 1;
+            let (number, mut migrator) = (node.number, std::mem::take(&mut node.migrator));
+            let state = std::mem::take(&mut node.state);
+            migrator.step(number, &state, node.leases.is_held(now), node);
+            (node.migrator, node.state) = (migrator, state);
             node.follow(now, number, &mut self.prng, self.bug);
             let writes = [
                 node.report(now, number, self.prng.next_u64(), self.bug),
@@ -115,6 +168,45 @@ impl Model {
             self.sent
                 .extend(writes.into_iter().flatten().map(|write| (place, write)));
         }
+    }
+
+    /// Also between nodes that are cut off from the log. It may fail before the source lets go, or after.
+    fn hand_over(&mut self, source: usize, may_fail: bool) -> Option<()> {
+        let open = |node: &Node| {
+            node.transfer
+                .as_ref()
+                .filter(|it| it.outcome.is_none())
+                .map(|it| (it.replica.id, it.replica.migration))
+        };
+        let (id, migration) = open(&self.nodes[source])?;
+        let [from, to] = self
+            .nodes
+            .get_disjoint_mut([source, usize::from(migration?.to) - 1])
+            .ok()?;
+        (open(to)? == (id, migration) && self.prng.one_in(2)).then_some(())?;
+        let mut goes_on = || !(may_fail && self.prng.one_in(5));
+        if goes_on()
+            && let Some((replica, status)) = from.running.remove(&id)
+        {
+            from.transfer.as_mut()?.outcome = Some(Outcome::Left(None));
+            if goes_on() {
+                to.running.insert(
+                    id,
+                    (
+                        Replica {
+                            node: to.number,
+                            ..replica
+                        },
+                        status,
+                    ),
+                );
+                to.transfer.as_mut()?.outcome = Some(Outcome::Arrived { broken: 0 });
+            }
+        }
+        [from, to]
+            .into_iter()
+            .for_each(|it| it.cancel("the stream broke".into()));
+        Some(())
     }
 
     pub fn running<'a>(&'a self, service: &'a str) -> impl Iterator<Item = &'a (Replica, Status)> {
@@ -129,6 +221,7 @@ impl Node {
     pub fn crash(&mut self) {
         *self = Self {
             is_off: true,
+            number: self.number,
             drift: self.drift,
             ..Self::default()
         };
@@ -171,7 +264,7 @@ impl Node {
             .plan
             .replicas
             .iter()
-            .filter(|it| it.node == number)
+            .filter(|it| it.is_on(number))
         {
             let duty = match self.leases.duty(now, replica) {
                 Duty::Stop if bug == Some(Bug::RunsWithoutLease) && !replica.is_leaving() => {
@@ -180,7 +273,12 @@ impl Node {
                 duty => duty,
             };
             let running = match (duty, before.remove(&replica.id)) {
-                (Duty::Run, None) => (replica.clone(), Status::Starting),
+                (Duty::Run, None)
+                    if replica.migration.is_none()
+                        || (bug == Some(Bug::StartsWhileMigrating) && replica.node == number) =>
+                {
+                    (replica.clone(), Status::Starting)
+                }
                 (Duty::Stop, _) | (_, None) => continue,
                 (Duty::Drain, _) if prng.one_in(2) => continue,
                 (_, Some((known, Status::Starting))) if prng.one_in(2) => {
@@ -221,6 +319,15 @@ impl Node {
                 .iter()
                 .map(|(id, it)| (*id, it.1.clone()))
                 .collect(),
+            address: Some([10, 77, 0, number].into()),
+            // The program of `d` cannot be saved.
+            savable: self
+                .running
+                .values()
+                .filter(|it| it.0.service != "d")
+                .map(|it| it.0.id)
+                .collect(),
+            migrations: self.migrator.known.clone(),
             ..NodeReport::default()
         };
         Some(Write::Report(number, beat, report))

@@ -2,13 +2,16 @@
 
 use super::model::{Bug, CAPACITY, Model, STEPS_PER_S};
 use rayos_kernel::base::prng::Prng;
+use rayos_kernel::workloads::schedule::planner::next_plan;
 use rayos_kernel::workloads::schedule::state::*;
+use rayos_sim::packing;
+use std::collections::BTreeSet;
 
 fn service(group: &str, replicas: usize, memory_bytes: u64) -> Service {
     let resources = Resources {
-        cpu_percent: 0,
         memory_bytes,
         containers: 1,
+        ..Resources::NONE
     };
     let needs = Needs {
         resources,
@@ -65,7 +68,7 @@ fn disturb(model: &mut Model, prng: &mut Prng) {
     let (node, number) = (&mut model.nodes[place], place as NodeNumber + 1);
     let name = ["a", "b", "c", "d"][prng.below(4) as usize];
     let mut changed = model.wishes.services[name].clone();
-    match prng.below(14) {
+    match prng.below(17) {
         0 => node.crash(),
         1 => node.is_cut = true,
         2..6 => (node.is_off, node.is_cut) = (false, false),
@@ -76,6 +79,13 @@ fn disturb(model: &mut Model, prng: &mut Prng) {
             .moves
             .extend([(node.state.plan.last_id, number)]),
         11 => model.wishes.policy.strategy = Strategy::ALL[prng.below(4) as usize],
+        14.. => {
+            let id = node.state.plan.of(name).last().map(|it| it.id);
+            model
+                .wishes
+                .migrations
+                .extend(id.map(|id| (id, (number, prng.next_u64() as u32))));
+        }
         12 if !changed.template.needs.is_exclusive => changed.replicas = prng.below(5) as usize,
         _ => {
             changed.template.revision += 1;
@@ -134,6 +144,10 @@ fn check_safety(model: &Model) -> Result<(), String> {
         if service.template.needs.is_exclusive && model.running(name).count() > service.replicas {
             return Err(format!("{name} runs too often"));
         }
+        let ids: BTreeSet<_> = model.running(name).map(|it| it.0.id).collect();
+        if ids.len() < model.running(name).count() {
+            return Err(format!("a container of {name} runs on two nodes"));
+        }
     }
     let mut nodes = model.nodes.iter();
     match nodes.position(|node| !get_along(model, node.running.values().map(|it| &it.0.service))) {
@@ -167,7 +181,9 @@ fn check_wishes(model: &Model) -> Result<(), String> {
                 || (service.template.image != "bad"
                     && replica.revision != service.template.revision)
         };
-        let problem = if count < service.replicas && has_room(service.template.needs.priority) {
+        let problem = if state.plan.of(name).any(|it| it.migration.is_some()) {
+            "migrates for ever"
+        } else if count < service.replicas && has_room(service.template.needs.priority) {
             "lacks replicas"
         } else if count > service.replicas && !is_failing {
             "has too many replicas"
@@ -203,6 +219,7 @@ fn planted_bugs_are_found() {
         Bug::NobodyIsGone,
         Bug::GroupsAreIgnored,
         Bug::MemoryIsIgnored,
+        Bug::StartsWhileMigrating,
     ] {
         assert!(
             (0..500).any(|seed| run(seed, Some(bug)).is_err()),
@@ -250,10 +267,57 @@ fn a_higher_priority_moves_others_before_it_stops_them() {
         (nodes_of(&model, "large"), nodes_of(&model, "small")),
         (vec![1], vec![2, 2])
     );
+    assert!(
+        model.running("small").all(|it| it.0.id <= 2),
+        "one was replaced"
+    );
     large.replicas = 2;
     deploy(&mut model, "large", &large, ("large", 1));
     assert_eq!(
         (nodes_of(&model, "large"), nodes_of(&model, "small")),
         (vec![1, 2], vec![])
     );
+}
+
+#[test]
+fn measured_use_counts_where_nothing_is_reserved() {
+    let mut state = State::default();
+    for (node, cpu_percent) in [(1, 95), (2, 50), (3, 0)] {
+        let load = Resources {
+            cpu_percent,
+            ..Resources::NONE
+        };
+        state.reports.insert(
+            node,
+            NodeReport {
+                capacity: CAPACITY,
+                load,
+                ..NodeReport::default()
+            },
+        );
+    }
+    state
+        .wishes
+        .services
+        .insert("web".into(), service("web", 1, 10));
+    for (strategy, node) in [
+        (Strategy::Balanced, 3),
+        (Strategy::FirstFit, 2),
+        (Strategy::BestFit, 2),
+    ] {
+        state.wishes.policy.strategy = strategy;
+        assert_eq!(
+            next_plan(&state).unwrap().replicas[0].node,
+            node,
+            "{strategy:?}"
+        );
+    }
+}
+
+#[test]
+fn recorded_requests_are_packed_or_refused() {
+    assert!(packing::replay(&"0.25, 0.1\n".repeat(9)).is_ok());
+    for text in ["", "0.5", "2,0", "nan,0", &"1,1\n".repeat(300)] {
+        assert!(packing::replay(text).is_err(), "{text}");
+    }
 }

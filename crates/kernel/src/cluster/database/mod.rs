@@ -100,6 +100,11 @@ impl Database {
         Some(item.map_or((0, None), |item| (item.version, Hash::of(&item.value))))
     }
 
+    /// Says why there is no data, such as a missing disk.
+    pub fn check_data(&self) -> Result<(), Failure> {
+        self.running().map(drop)
+    }
+
     pub const fn has_data(&self) -> bool {
         matches!(self.stage, Stage::Running(_))
     }

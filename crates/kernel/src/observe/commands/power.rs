@@ -2,13 +2,17 @@
 
 use crate::base::machine::PowerAction;
 use crate::base::report::Report;
+use crate::base::time::Duration;
 use crate::cluster::database::Database;
 use crate::storage::overwrite;
 use crate::subsystem::*;
+use crate::workloads::schedule;
 use alloc::boxed::Box;
 
-const FORCE: Argument = optional("FORCE", Word::Keyword(&[overwrite::FORCE]));
-const NOTE: &str = "Add force if the cluster would lose its majority.";
+const DRAIN: &str = "drain";
+const DRAIN_WITHIN: Duration = Duration::from_secs(300);
+const HOW: Argument = optional("HOW", Word::Keyword(&[DRAIN, overwrite::FORCE]));
+const NOTE: &str = "Add drain to move scheduled containers to other nodes first. Add force to do without that, or if the cluster would lose its majority.";
 
 pub const ROWS: Rows = &[
     command(
@@ -16,37 +20,59 @@ pub const ROWS: Rows = &[
         "reboot",
         "reboot the machine",
         NOTE,
-        &[only(&[FORCE], ADMINISTER, change(reboot))],
+        &[only(&[HOW], ADMINISTER, change(reboot))],
     ),
     command(
         Group::Machine,
         "poweroff",
         "power off the machine",
         NOTE,
-        &[only(&[FORCE], ADMINISTER, change(power_off))],
+        &[only(&[HOW], ADMINISTER, change(power_off))],
     ),
 ];
 
-/// Does the cluster need this node, and did nobody say that it does not matter?
-fn check(call: &Call<'_>, around: &Around) -> Result<(), Failure> {
-    match call.text(0) {
-        Some(_) => Ok(()),
-        None => around.get::<Database>().check_absence(around.now()),
-    }
-}
-
 fn reboot(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
-    check(call, around)?;
-    report.text("").line("rebooting");
-    Ok(last(PowerAction::Reboot))
+    switch((PowerAction::Reboot, "rebooting"), call, around, report)
 }
 
 fn power_off(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
-    check(call, around)?;
-    report.text("").line("powering off");
-    Ok(last(PowerAction::PowerOff))
+    switch(
+        (PowerAction::PowerOff, "powering off"),
+        call,
+        around,
+        report,
+    )
 }
 
-fn last(action: PowerAction) -> Then {
-    Then::Last(Box::new(move |around| around.want_power(action)))
+fn switch(
+    (action, doing): (PowerAction, &'static str),
+    call: &Call<'_>,
+    around: &Around,
+    report: &mut Report,
+) -> Result<Then, Failure> {
+    let check_majority = |around: &Around| around.get::<Database>().check_absence(around.now());
+    if call.text(0) != Some(overwrite::FORCE) {
+        check_majority(around)?;
+    }
+    match (call.text(0), schedule::movable_count(around)) {
+        (None, 1..) => Err(
+            "this node runs scheduled containers; add drain to move them first, or force".into(),
+        ),
+        (Some(DRAIN), _) if schedule::has_replicas_here(around) => Ok(Then::Wait(Task::new(
+            DRAIN_WITHIN,
+            Purpose::Power(action),
+            async move |mut cx| {
+                schedule::drain_this_node(&mut cx).await?;
+                cx.with(|around, _| check_majority(around))?;
+                cx.say(format_args!("{doing}"));
+                Ok(())
+            },
+        ))),
+        _ => {
+            report.text("").line(doing);
+            Ok(Then::Last(Box::new(move |around| {
+                around.want_power(action)
+            })))
+        }
+    }
 }

@@ -3,6 +3,7 @@
 use super::run::{Asking, Ran, note_refusal};
 use super::{Progress, Session, State};
 use crate::subsystem::{Lender, Purpose, Task};
+use alloc::boxed::Box;
 
 impl Session {
     /// The line that is about to run, once.
@@ -58,6 +59,9 @@ impl Session {
         }
         ran.end_span(around, self.report.error());
         let has_succeeded = self.report.error().is_none() && self.aside.is_none();
+        if let (&Purpose::Power(action), true) = (&task.purpose, has_succeeded) {
+            ran.last = Some(Box::new(move |around| around.want_power(action)));
+        }
         match task.purpose {
             Purpose::Run if has_succeeded => self.begin_script(progress, ran),
             Purpose::Edited(path) if has_succeeded => self.begin_edit(progress, ran, &path),

@@ -65,7 +65,7 @@ impl Measured {
 }
 
 impl Files {
-    pub(super) fn measured(&self) -> Option<Measured> {
+    pub fn measured(&self) -> Option<Measured> {
         let State::Mounted(mounted) = &self.state else {
             return None;
         };

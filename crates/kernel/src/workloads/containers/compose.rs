@@ -112,14 +112,7 @@ impl<'a> Line<'a> {
 
 /// The settings of all services, in their order. Errors name the line or the service.
 pub fn parse(text: &str) -> Result<Vec<Settings>, String> {
-    let local = |(settings, deploy): (Settings, Deploy)| match deploy.is_empty() {
-        true => Ok(settings),
-        false => Err(format!(
-            "service {}: deploy needs the cluster; use schedule apply",
-            settings.name
-        )),
-    };
-    parse_deployed(text)?.into_iter().map(local).collect()
+    Ok(parse_deployed(text)?.into_iter().map(|it| it.0).collect())
 }
 
 /// The same for a cluster.

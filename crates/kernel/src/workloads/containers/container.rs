@@ -96,11 +96,13 @@ pub struct Container {
     pub state: State,
     pub body: Body,
     pub links: Links,
+    /// A scheduled one has an address that goes with it from node to node.
+    pub address: Option<core::net::IpAddr>,
     pub printed: Printed,
     /// When it goes on at the latest; `None` while only news lets it.
     pub due: Option<Instant>,
     /// It has used its share of a core until then, whatever news there is.
-    throttled_until: Instant,
+    pub(super) throttled_until: Instant,
     pub started: Instant,
     pub restarts: u32,
     /// Restarts that followed each other soon.
@@ -145,6 +147,7 @@ impl Container {
             state: State::Starting,
             body: Body::Gone,
             links: Links::default(),
+            address: None,
             printed: Printed::default(),
             due: Some(now),
             throttled_until: now,

@@ -1,5 +1,7 @@
 //! Interprets programs, with wasmi. A slice ends when its fuel is spent.
 
+use super::migration::interpreted::Opened;
+use super::migration::transit::{self, Innards, Transit};
 use super::program::{Code, Running, TABLE_ELEMENTS_MAX, TABLES_MAX, Trouble, Turn, ask, check};
 use super::sections;
 use crate::base::digest::Digest;
@@ -34,6 +36,8 @@ pub struct Program {
 struct Instance {
     program: Program,
     store: Store<Inside>,
+    /// From its first slice on.
+    made: Option<wasmi::Instance>,
     next: Next,
 }
 
@@ -69,6 +73,10 @@ impl wasmi::errors::HostError for Pause {}
 
 /// The interpreter with the limits of containers.
 pub fn engine() -> Engine {
+    Engine::new(&config())
+}
+
+fn config() -> Config {
     let mut config = Config::default();
     config
         .consume_fuel(true)
@@ -77,14 +85,21 @@ pub fn engine() -> Engine {
         .set_max_recursion_depth(DEPTH_MAX)
         .set_max_stack_height(STACK_BYTES_MAX)
         .set_max_cached_stacks(0);
-    Engine::new(&config)
+    config
 }
 
 impl Program {
     pub fn new(bytes: &[u8]) -> Result<Self, Trouble> {
         sections::check(bytes)?;
-        let engine = engine();
-        let module = Module::new(&engine, bytes).map_err(|error| error.to_string())?;
+        let parse = |engine| Module::new(&engine, bytes).map_err(|error| error.to_string());
+        let mut module = parse(engine())?;
+        // Else its functions would be translated at their first call, which may be in the pause of a migration.
+        if module.get_export(transit::STATE).is_some() {
+            drop(module);
+            module = parse(Engine::new(
+                config().compilation_mode(wasmi::CompilationMode::Eager),
+            ))?;
+        }
         check(
             module
                 .imports()
@@ -92,7 +107,7 @@ impl Program {
             matches!(module.get_export("memory"), Some(ExternType::Memory(_))),
             matches!(module.get_export("_start"), Some(ExternType::Func(_))),
         )?;
-        let linker = Arc::new(linker(&engine).map_err(|error| error.to_string())?);
+        let linker = Arc::new(linker(module.engine()).map_err(|error| error.to_string())?);
         Ok(Self { linker, module })
     }
 }
@@ -110,6 +125,10 @@ impl Code for Program {
             }
             _ => 0,
         }
+    }
+
+    fn exports(&self, name: &str) -> bool {
+        self.module.get_export(name).is_some()
     }
 
     fn start(&self, world: World, memory_bytes: usize) -> Result<Box<dyn Running>, Trouble> {
@@ -137,6 +156,7 @@ fn instance(program: Program, world: World, limits: StoreLimits) -> Box<dyn Runn
     Box::new(Instance {
         program,
         store,
+        made: None,
         next: Next::Begin,
     })
 }
@@ -176,6 +196,17 @@ fn call(
         ));
     };
     let (bytes, inside) = memory.data_and_store_mut(&mut caller);
+    // `go_on` has the whole instance for a migration, and asks afterwards.
+    if inside
+        .world
+        .transit
+        .as_ref()
+        .is_some_and(|it| it.wants_call())
+        && !outputs.is_empty()
+    {
+        inside.waiting = Some((function, arguments));
+        return Err(Error::host(Pause));
+    }
     let begun = inside.world.now();
     let Some(errno) = inside.ask(bytes, function, arguments) else {
         return Err(Error::host(Pause));
@@ -224,23 +255,49 @@ impl Running for Instance {
 }
 
 impl Instance {
-    /// Calls the program's entry.
-    fn begin(&mut self) -> Result<ResumableCall, Error> {
-        let store = &mut self.store;
-        // What runs before the program's entry cannot wait, and has one slice for all of it.
-        store.set_fuel(SLICE_FUEL)?;
-        let Program { linker, module } = &self.program;
-        let instance = linker.instantiate_and_start(&mut *store, module)?;
-        store.data_mut().memory = instance.get_memory(&*store, "memory");
-        let entry = instance.get_func(&*store, "_start");
+    /// Calls the program's entry, unless a migration holds it back.
+    fn begin(&mut self) -> Result<Option<ResumableCall>, Error> {
+        if self.made.is_none() {
+            let store = &mut self.store;
+            // What runs before the program's entry cannot wait, and has one slice for all of it.
+            store.set_fuel(SLICE_FUEL)?;
+            let Program { linker, module } = &self.program;
+            let instance = self
+                .made
+                .insert(linker.instantiate_and_start(&mut *store, module)?);
+            store.data_mut().memory = instance.get_memory(&*store, "memory");
+        }
+        if self.ask_transit(Transit::on_entry)? {
+            self.next = Next::Begin;
+            return Ok(None);
+        }
+        let entry = self.made.and_then(|it| it.get_func(&self.store, "_start"));
         let entry = entry.ok_or_else(|| Error::new("the program exports no function _start"))?;
-        store.set_fuel(SLICE_FUEL)?;
-        entry.call_resumable(&mut *store, &[], &mut [])
+        self.store.set_fuel(SLICE_FUEL)?;
+        entry
+            .call_resumable(&mut self.store, &[], &mut [])
+            .map(Some)
+    }
+
+    /// Without a migration, the answer is no.
+    fn ask_transit(
+        &mut self,
+        ask: impl FnOnce(&mut Transit, &mut dyn Innards) -> Option<bool>,
+    ) -> Result<bool, Error> {
+        let (Some(made), Some(mut transit)) = (self.made, self.world_mut().transit.take()) else {
+            return Ok(false);
+        };
+        let answer = ask(&mut transit, &mut Opened(made, &mut self.store));
+        self.world_mut().transit = Some(transit).filter(|it| !it.is_over());
+        answer.ok_or_else(|| Error::new(transit::FAILED))
     }
 
     fn go_on(&mut self) -> Result<Turn, Error> {
         let mut called = match core::mem::replace(&mut self.next, Next::Nothing) {
-            Next::Begin => self.begin()?,
+            Next::Begin => match self.begin()? {
+                Some(called) => called,
+                None => return Ok(Turn::Waits(None)),
+            },
             Next::GoOn(call) => {
                 let fuel = SLICE_FUEL.max(call.required_fuel());
                 self.store.set_fuel(fuel)?;
@@ -252,9 +309,12 @@ impl Instance {
             }
             Next::Nothing => return Ok(Turn::Exited(0)),
         };
-        let store = &mut self.store;
         loop {
             let call = match called {
+                ResumableCall::Finished if self.ask_transit(|it, _| Some(it.is_unwinding()))? => {
+                    self.next = Next::Begin;
+                    return self.go_on();
+                }
                 ResumableCall::Finished => return Ok(Turn::Exited(0)),
                 ResumableCall::OutOfFuel(call) => {
                     self.next = Next::GoOn(call);
@@ -262,7 +322,7 @@ impl Instance {
                 }
                 ResumableCall::HostTrap(call) => call,
             };
-            match store.data_mut().stop.take() {
+            match self.store.data_mut().stop.take() {
                 Some(Stop::Exits(code)) => return Ok(Turn::Exited(code)),
                 Some(Stop::Waits(until)) => {
                     self.next = Next::Ask(call);
@@ -270,13 +330,18 @@ impl Instance {
                 }
                 _ => {}
             }
-            let inside = store.data();
-            let (Some(memory), Some((function, arguments))) = (inside.memory, inside.waiting)
+            let inside = self.store.data();
+            let (Some(memory), Some((function, mut arguments))) = (inside.memory, inside.waiting)
             else {
                 return Err(call.into_host_error());
             };
+            let unwinds = self.ask_transit(|it, instance| it.on_call(instance, &mut arguments))?;
+            let store = &mut self.store;
             let (bytes, inside) = memory.data_and_store_mut(&mut *store);
-            called = match inside.ask(bytes, function, arguments) {
+            called = match unwinds
+                .then_some(0)
+                .or_else(|| inside.ask(bytes, function, arguments))
+            {
                 Some(errno) => call.resume(&mut *store, &[Val::I32(errno)], &mut [])?,
                 None => ResumableCall::HostTrap(call),
             };

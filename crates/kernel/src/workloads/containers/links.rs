@@ -16,8 +16,8 @@ const ARRIVALS_MAX: usize = 32;
 /// The other end of each of the program's connections.
 #[derive(Default)]
 pub struct Links {
-    streams: Vec<Link>,
-    pipes: Vec<(usize, Pipe)>,
+    pub(super) streams: Vec<Link>,
+    pub(super) pipes: Vec<(usize, Pipe)>,
     /// With the index of the listener that they want.
     arrivals: VecDeque<(usize, Pipe)>,
     /// The other end of a pipe has news, and may have had its turn in this tick.

@@ -19,6 +19,7 @@ mod loader;
 mod logs;
 mod memory;
 mod meter;
+pub mod migration;
 #[cfg(target_os = "none")]
 mod native;
 mod options;
@@ -47,6 +48,7 @@ mod volumes;
 pub(super) use self::commands::resolve;
 pub(super) use self::container::{Container, State as ContainerState};
 pub(super) use self::images::{FOLDER as IMAGE_FOLDER, path_of as image_path};
+pub(super) use self::migration::transit::Transit;
 pub(super) use self::options::OPTIONS;
 pub use self::registry::MANIFEST;
 pub use self::secrets::SECRET_BYTES_MAX;
@@ -127,6 +129,7 @@ pub struct Containers {
     volumes: Volumes,
     loader: Option<Loader>,
     memory: Memory,
+    migration: Option<Box<migration::Migration>>,
     high_water: usize,
     /// Who is the first to run in this tick.
     turn: usize,
@@ -152,6 +155,7 @@ impl Containers {
             volumes: Volumes::new((around.memory().heap_bytes / HEAP_OVER_VOLUME) as usize),
             loader: None,
             memory: Memory::default(),
+            migration: None,
             high_water: 0,
             turn: 0,
             crowded_until: Instant::ZERO,
@@ -174,7 +178,7 @@ impl Containers {
     const UNKNOWN: &str = "no container has that name; see containers list";
 
     /// All but the exec probes that run now.
-    fn listed(&self) -> impl Iterator<Item = &Container> {
+    pub(super) fn listed(&self) -> impl Iterator<Item = &Container> {
         self.all.iter().filter(|it| it.prober.is_none())
     }
 

@@ -4,6 +4,8 @@
 //! so, or when a function that it has called has to wait; that one is then asked again.
 
 use super::compiler;
+use super::migration::native::Opened;
+use super::migration::transit::{self, Innards, Transit};
 use super::program::{Code, Running, TABLE_ELEMENTS_MAX, TABLES_MAX, Trouble, Turn, ask, check};
 use super::{sections, slices};
 use crate::arch::core_local;
@@ -23,8 +25,8 @@ use core::ops::Range;
 use core::task::Poll;
 use spin::{Mutex, Once};
 use wasmtime::{
-    Caller, Engine, Error, FuncType, InstancePre, Linker, Memory, Module, ResourceLimiter, Store,
-    Val, ValType,
+    AsContextMut, Caller, Engine, Error, FuncType, InstancePre, Linker, Memory, Module,
+    ResourceLimiter, Store, Val, ValType,
 };
 
 /// Half of it is for the program's own calls.
@@ -83,6 +85,7 @@ struct Shared {
 
 struct Inside {
     shared: Arc<Mutex<Shared>>,
+    instance: Option<wasmtime::Instance>,
     memory: Option<Memory>,
     memory_bytes_max: usize,
 }
@@ -177,6 +180,10 @@ impl Code for Program {
         self.memory_bytes
     }
 
+    fn exports(&self, name: &str) -> bool {
+        self.ready.module().get_export(name).is_some()
+    }
+
     fn start(&self, world: World, memory_bytes_max: usize) -> Result<Box<dyn Running>, Trouble> {
         let (least, free) = ((self.memory_bytes + STACK_BYTES) as u64, free_bytes());
         if least > free {
@@ -204,7 +211,38 @@ fn call(ready: InstancePre<Inside>, inside: Inside) -> wasmtime::Result<()> {
     let instance = ready.instantiate(&mut store)?;
     store.data_mut().memory = instance.get_memory(&mut store, "memory");
     let entry = instance.get_typed_func::<(), ()>(&mut store, "_start")?;
-    entry.call(&mut store, ())
+    store.data_mut().instance = Some(instance);
+    loop {
+        while ask_transit(&mut store, Transit::on_entry)? {
+            store.data().shared.lock().stop = Some(Stop::Waits(None));
+            fiber::suspend().map_err(|_| Error::msg("the program was stopped"))?;
+        }
+        entry.call(&mut store, ())?;
+        if !ask_transit(&mut store, |it, _| Some(it.is_unwinding()))? {
+            return Ok(());
+        }
+    }
+}
+
+/// Without a migration, the answer is no.
+fn ask_transit(
+    mut store: impl AsContextMut<Data = Inside>,
+    ask: impl FnOnce(&mut Transit, &mut dyn Innards) -> Option<bool>,
+) -> wasmtime::Result<bool> {
+    let take = |inside: &Inside| {
+        Some((
+            inside.instance?,
+            inside.shared.lock().world.as_mut()?.transit.take()?,
+        ))
+    };
+    let Some((instance, mut transit)) = take(store.as_context().data()) else {
+        return Ok(false);
+    };
+    let answer = ask(&mut transit, &mut Opened(instance, &mut store));
+    if let Some(world) = &mut store.as_context().data().shared.lock().world {
+        world.transit = Some(transit).filter(|it| !it.is_over());
+    }
+    answer.ok_or_else(|| Error::msg(transit::FAILED))
 }
 
 fn linker(engine: &Engine) -> wasmtime::Result<Linker<Inside>> {
@@ -222,12 +260,18 @@ fn linker(engine: &Engine) -> wasmtime::Result<Linker<Inside>> {
             import.name,
             kind,
             move |mut caller, inputs, outputs| {
-                let arguments = Arguments::new(inputs.iter().map(|value| match value {
+                let mut arguments = Arguments::new(inputs.iter().map(|value| match value {
                     Val::I32(value) => u64::from(*value as u32),
                     Val::I64(value) => *value as u64,
                     _ => 0,
                 }));
                 loop {
+                    if ask_transit(&mut caller, |it, instance| {
+                        it.on_call(instance, &mut arguments)
+                    })? {
+                        outputs.fill(Val::I32(0));
+                        return Ok(());
+                    }
                     if let Poll::Ready(errno) = answer(&mut caller, function, &arguments) {
                         outputs.fill(Val::I32(errno?));
                         return Ok(());
@@ -316,6 +360,7 @@ impl Running for Instance {
         if !core::mem::replace(&mut self.has_begun, true) {
             let inside = Inside {
                 shared: self.shared.clone(),
+                instance: None,
                 memory: None,
                 memory_bytes_max: self.memory_bytes_max,
             };

@@ -5,6 +5,7 @@ use super::links::Link;
 use super::pipe::Pipe;
 use super::{Containers, rights};
 use crate::base::log::Level;
+use crate::base::tenant::Tenant;
 use crate::base::time::{Duration, Instant};
 use crate::net::dns;
 use crate::net::network::Network;
@@ -55,7 +56,7 @@ impl fmt::Display for Destination {
 pub struct Outgoing {
     lookup: Option<(String, Answer<Result<IpAddr, dns::Failure>>)>,
     /// The address that the program was last given for each allowed name.
-    resolved: BTreeMap<String, IpAddr>,
+    pub(super) resolved: BTreeMap<String, IpAddr>,
     held_until: Option<Instant>,
 }
 
@@ -184,7 +185,12 @@ impl Containers {
             return Err(Errno::Access);
         }
         let mut opened = Err(ConnectError::Full);
+        let source = self.all[from].floating_source(to.address, around);
         around.with(|network: &mut Network, around| {
+            if let Some(source) = source {
+                let stream = network.tcp_mut().connect(now, Tenant::KERNEL, source, to);
+                return opened = stream.map_err(|_| ConnectError::Full);
+            }
             let outside = (&mut around.machine as _, &mut *around.handlers);
             network.with_sockets(now, outside, &self.ports, |streams, _| {
                 opened = streams.connect(to)

@@ -45,6 +45,7 @@ pub(super) trait Code: Send + Sync {
     fn code(&self) -> Option<Digest>;
     /// The memory that it has from the start.
     fn memory_bytes(&self) -> usize;
+    fn exports(&self, name: &str) -> bool;
     fn start(&self, world: World, memory_bytes: usize) -> Result<Box<dyn Running>, Trouble>;
 }
 
@@ -117,6 +118,10 @@ impl Program {
         self.0.memory_bytes()
     }
 
+    pub(super) fn exports(&self, name: &str) -> bool {
+        self.0.exports(name)
+    }
+
     /// An instance that has not begun yet. Its memory grows to `memory_bytes` at most.
     pub fn start(&self, world: World, memory_bytes: usize) -> Result<Instance, Trouble> {
         Ok(Instance(Kind::Plain(self.0.start(world, memory_bytes)?)))
@@ -134,6 +139,13 @@ impl Instance {
         match &mut self.0 {
             Kind::Plain(it) => it.world_mut(),
             Kind::Handler(it) => it.world_mut(),
+        }
+    }
+
+    pub(super) fn handler(&mut self) -> Option<&mut Handler> {
+        match &mut self.0 {
+            Kind::Plain(_) => None,
+            Kind::Handler(it) => Some(it),
         }
     }
 

@@ -10,16 +10,23 @@ use crate::base::digest::{Digest, Hex};
 use crate::base::time::Instant;
 use crate::subsystem::Failure;
 use alloc::collections::BTreeSet;
+use core::net::IpAddr;
 
 /// Images with such a name keep a program for the scheduler, whatever happens to its tags.
 const PIN: &str = "scheduled:";
 
 impl Containers {
-    pub fn schedule(&mut self, now: Instant, mut settings: Settings) -> Result<(), Failure> {
+    pub fn schedule(
+        &mut self,
+        now: Instant,
+        mut settings: Settings,
+        address: IpAddr,
+    ) -> Result<(), Failure> {
         settings.is_scheduled = true;
         let name = settings.name.clone();
         self.add(now, settings, None)?;
-        self.find(&name)?.state = State::Starting;
+        let container = self.find(&name)?;
+        (container.state, container.address) = (State::Starting, Some(address));
         Ok(())
     }
 

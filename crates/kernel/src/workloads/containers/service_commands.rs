@@ -33,6 +33,9 @@ fn apply(call: &Call<'_>, _: &mut Around, _: &mut Report) -> Result<Then, Failur
         let bytes = files::read_whole(&mut cx, &path, compose::FILE_BYTES_MAX).await?;
         let about = |why: &str| Failure::new(format_args!("{path}: {why}"));
         let text = String::from_utf8(bytes).map_err(|_| about("not a text file"))?;
+        if compose::parse_deployed(&text).is_ok_and(|all| all.iter().any(|it| !it.1.is_empty())) {
+            return crate::workloads::schedule::apply_text(&mut cx, subject, &path, &text).await;
+        }
         let mut services = compose::parse(&text).map_err(|why| about(&why))?;
         let project = path.trim_start_matches('/').to_ascii_lowercase();
         // Nothing is stopped before all images and secrets are known to be there.

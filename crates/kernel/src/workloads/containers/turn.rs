@@ -359,7 +359,7 @@ impl Subsystem for Containers {
         self.remember(around);
         self.take_slices(around.now());
         self.keep_volumes(around);
-        if self.all.is_empty() {
+        if self.all.is_empty() && self.migration.is_none() {
             return;
         }
         self.probe(around.now());
@@ -367,6 +367,7 @@ impl Subsystem for Containers {
         self.dial(around);
         self.load(around);
         self.start_programs(around);
+        self.migrate(around);
         self.start_slices(around);
         self.tell(around);
         self.collect_probes();

@@ -1,11 +1,18 @@
 //! Starts and stops this node's containers as the plan says.
 
 use super::lease::{Duty, Leases};
-use super::state::{Crash, NodeNumber, Plan, Replica, ReplicaId, Status, Template, port_of};
+use super::migrator::Mover;
+use super::state::{
+    Crash, Migration, NodeNumber, Outcome, Plan, Replica, ReplicaId, State, Status, Template,
+    address_of, port_of,
+};
+use crate::base::digest::Digest;
 use crate::base::time::{Duration, Instant};
+use crate::net::tcp::Tcp;
+use crate::workloads::containers::migration::Ticket;
 use crate::workloads::containers::{Container, ContainerState, Containers, Settings};
 use crate::workloads::name::Name;
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
@@ -37,9 +44,10 @@ impl Agent {
         &mut self,
         now: Instant,
         (node, plan, leases): (NodeNumber, &Plan, &Leases),
+        tcp: &Tcp,
         containers: &mut Containers,
     ) -> BTreeMap<ReplicaId, Status> {
-        let own: Vec<_> = plan.replicas.iter().filter(|it| it.node == node).collect();
+        let own: Vec<_> = plan.replicas.iter().filter(|it| it.is_on(node)).collect();
         let mut statuses = BTreeMap::new();
         self.started.retain(|id, started| {
             let Some(container) = containers.scheduled(&started.name) else {
@@ -50,7 +58,7 @@ impl Agent {
                 .find(|it| (it.id, it.revision) == (*id, started.revision));
             let duty = replica.map_or(Duty::Stop, |it| leases.duty(now, it));
             let status = status(now, container);
-            let is_removed = started.is_over(now, duty, container)
+            let is_removed = started.is_over(now, duty, container, tcp)
                 && containers.maybe_unschedule(now, &started.name);
             if !is_removed {
                 statuses.insert(*id, status);
@@ -58,7 +66,8 @@ impl Agent {
             !is_removed
         });
         for replica in own.iter().filter(|it| leases.duty(now, it) == Duty::Run) {
-            if !self.started.contains_key(&replica.id)
+            if replica.migration.is_none()
+                && !self.started.contains_key(&replica.id)
                 && let Some(template) = plan.template(replica)
             {
                 statuses.insert(replica.id, self.start(now, replica, template, containers));
@@ -85,7 +94,7 @@ impl Agent {
                 settings.inner_ports.push(settings.exposed.remove(0));
                 settings.ports.push(port_of(replica.id));
             }
-            containers.schedule(now, settings)
+            containers.schedule(now, settings, address_of(replica.id))
         });
         if let Err(failure) = started {
             return Status::Failed(Crash {
@@ -102,21 +111,96 @@ impl Agent {
         Status::Starting
     }
 
+    pub fn savable(&self, containers: &Containers) -> BTreeSet<ReplicaId> {
+        let savable = self.started.iter().filter(|(_, it)| {
+            containers
+                .scheduled(&it.name)
+                .is_some_and(Container::can_migrate)
+        });
+        savable.map(|(id, _)| *id).collect()
+    }
+
     pub fn is_idle(&self) -> bool {
         self.started.is_empty()
     }
 }
 
+pub struct ContainerMover<'a> {
+    pub now: Instant,
+    pub node: NodeNumber,
+    pub state: &'a State,
+    pub agent: &'a mut Agent,
+    pub containers: &'a mut Containers,
+    /// An image that this node has failed to fetch.
+    pub unavailable: Option<Digest>,
+}
+
+impl Mover for ContainerMover<'_> {
+    fn has(&self, replica: &Replica) -> bool {
+        self.containers.scheduled(&replica.name()).is_some()
+    }
+
+    fn maybe_begin(&mut self, replica: &Replica, migration: Migration) -> Result<bool, String> {
+        let is_source = replica.node == self.node;
+        let destination = self.state.cluster_address(migration.to);
+        let ticket = Ticket {
+            number: migration.number,
+            container: replica.name(),
+            is_source,
+            other_node: if is_source {
+                migration.to
+            } else {
+                replica.node
+            },
+            destination: destination.ok_or("the destination has left the cluster network")?,
+        };
+        if !is_source {
+            let template = self
+                .state
+                .plan
+                .template(replica)
+                .ok_or("it is being replaced")?;
+            match self
+                .agent
+                .start(self.now, replica, template, self.containers)
+            {
+                Status::Pulling if self.unavailable == Some(template.digest) => {
+                    return Err("the destination cannot fetch the image".into());
+                }
+                Status::Pulling => return Ok(false),
+                Status::Failed(crash) => return Err(crash.reason),
+                _ => {}
+            }
+        } else if !self.has(replica) {
+            return Err("the container has stopped".into());
+        }
+        self.containers.begin_migration(self.now, ticket);
+        Ok(true)
+    }
+
+    fn cancel(&mut self, why: String) {
+        self.containers.cancel_migration(why);
+    }
+
+    fn take_outcome(&mut self) -> Option<Outcome> {
+        self.containers.take_migration_outcome()
+    }
+}
+
 impl Started {
-    fn is_over(&mut self, now: Instant, duty: Duty, container: &Container) -> bool {
+    fn is_over(&mut self, now: Instant, duty: Duty, container: &Container, tcp: &Tcp) -> bool {
         match duty {
             // One that was stopped by hand is created again.
             _ if !container.state.is_alive() => true,
             Duty::Run | Duty::Keep => false,
             Duty::Drain => {
                 let drained = now.since(*self.draining_since.get_or_insert(now));
+                // Its address goes with it, and so would the ends of answers to slow clients.
+                let is_sending = tcp.connections().any(|(_, it)| {
+                    Some(it.local.address) == container.address && it.send_queue_bytes > 0
+                });
                 drained
-                    >= if container.links.is_idle() {
+                    >= if container.links.is_idle() && !is_sending {
                         DRAIN_LEAST
                     } else {
                         DRAIN_MOST
@@ -144,12 +228,9 @@ fn status(now: Instant, container: &Container) -> Status {
 
 fn failed(container: &Container, reason: &str) -> Status {
     let mut output = String::new();
-    container.printed.visit_lines(OUTPUT_LINES, |line| {
-        output.extend([
-            line, "
-",
-        ])
-    });
+    container
+        .printed
+        .visit_lines(OUTPUT_LINES, |line| output.extend([line, "\n"]));
     output.truncate(output.floor_char_boundary(OUTPUT_BYTES));
     Status::Failed(Crash {
         reason: reason.into(),

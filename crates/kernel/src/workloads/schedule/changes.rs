@@ -2,32 +2,24 @@
 
 use super::commands::{SERVICE, service};
 use super::options::{Description, OPTIONS};
-use super::placement::Request;
 use super::records::{Wish, encode};
-use super::state::{NodeNumber, Policy, Service, State, Strategy};
+use super::state::{Policy, Service, State, Strategy};
 use super::{REPLICAS_MAX, SCHEDULED_SERVICES_MAX, SERVED_REPLICAS_MAX, Scheduler};
 use crate::base::report::Report;
 use crate::base::subject::Subject;
 use crate::base::time::Duration;
-use crate::cluster::database;
+use crate::cluster::database::{self, Database};
 use crate::storage::commands::files;
 use crate::subsystem::*;
 use crate::workloads::containers::{self, compose};
 use alloc::format;
-use alloc::string::{String, ToString};
+use alloc::string::String;
 use alloc::vec::Vec;
 
 /// Images may have to be read first.
 const LIMIT: Duration = Duration::from_secs(60);
 /// A plan has up to three versions of each service, and a node has several copies of the plan.
 const HEAP_OVER_SERVICES: usize = 1024;
-const NODE: Argument = required(
-    "NODE",
-    Word::Number {
-        least: 1,
-        most: 254,
-    },
-);
 
 pub const ROWS: Rows = &[more(
     "schedule",
@@ -40,16 +32,12 @@ pub const ROWS: Rows = &[more(
             "change the number of replicas", ADMINISTER, change(scale);
         "rollback" [SERVICE] "go back to the version before the last update", ADMINISTER, change(rollback);
         "remove" [SERVICE] "remove a service and stop its replicas", ADMINISTER, change(remove);
-        "move" [required("CONTAINER", Word::Text), NODE]
-            "replace a container by a new one on another node", ADMINISTER, change(move_replica);
-        "drain" [NODE] "move all scheduled containers off a node", ADMINISTER, change(drain);
-        "enable" [NODE] "place containers on a drained node again", ADMINISTER, change(enable);
         "policy" [required("STRATEGY", Word::Keyword(&Strategy::NAMES)), optional("PERCENT", Word::Number { least: 100, most: 1000 })]
             "set how nodes are filled, and how much of their CPU may be reserved", ADMINISTER, change(policy);
     },
 )];
 
-fn offer(words: &[&str], offer: &mut dyn FnMut(&'static str)) {
+pub fn offer(words: &[&str], offer: &mut dyn FnMut(&'static str)) {
     if words.last().is_none_or(|last| !last.starts_with('-')) {
         OPTIONS
             .iter()
@@ -60,12 +48,12 @@ fn offer(words: &[&str], offer: &mut dyn FnMut(&'static str)) {
 }
 
 /// The state as this node knows it now.
-fn state(around: &mut Around) -> &State {
+pub fn state(around: &mut Around) -> &State {
     around.with(Scheduler::round);
     &around.get::<Scheduler>().state
 }
 
-async fn store(cx: &mut Cx, request: Vec<u8>) -> Result<(), Failure> {
+pub async fn store(cx: &mut Cx, request: Vec<u8>) -> Result<(), Failure> {
     let reply = database::ask(cx, request).await?;
     cx.with(|around, _| around.with(Scheduler::round));
     match reply.strip_prefix(b"-") {
@@ -74,7 +62,7 @@ async fn store(cx: &mut Cx, request: Vec<u8>) -> Result<(), Failure> {
     }
 }
 
-fn storing(request: Vec<u8>, done: String) -> Result<Then, Failure> {
+pub fn storing(request: Vec<u8>, done: String) -> Result<Then, Failure> {
     Ok(Then::wait(LIMIT, async move |mut cx| {
         store(&mut cx, request).await?;
         cx.say(format_args!("{done}"));
@@ -98,17 +86,27 @@ fn apply(call: &Call<'_>, _: &mut Around, _: &mut Report) -> Result<Then, Failur
     let (subject, path) = (call.subject, String::from(call.text(0).unwrap_or_default()));
     Ok(Then::wait(LIMIT, async move |mut cx| {
         let bytes = files::read_whole(&mut cx, &path, compose::FILE_BYTES_MAX).await?;
-        let services = compose::parse_deployed(&String::from_utf8_lossy(&bytes));
-        let services = services
-            .map_err(|why| format!("{path}: {why}"))?
-            .into_iter();
-        let services = services.map(|(settings, deploy)| {
-            let name = settings.name.clone();
-            Description::new(settings, &deploy)
-                .map_err(|why| format!("{path}: service {name}: {}", why.text))
-        });
-        deploy(&mut cx, subject, services.collect::<Result<_, _>>()?).await
+        apply_text(&mut cx, subject, &path, &String::from_utf8_lossy(&bytes)).await
     }))
+}
+
+/// Creates or updates the services of a Compose file.
+pub async fn apply_text(
+    cx: &mut Cx,
+    subject: Subject,
+    path: &str,
+    text: &str,
+) -> Result<(), Failure> {
+    let services = compose::parse_deployed(text);
+    let services = services
+        .map_err(|why| format!("{path}: {why}"))?
+        .into_iter();
+    let services = services.map(|(settings, deploy)| {
+        let name = settings.name.clone();
+        Description::new(settings, &deploy)
+            .map_err(|why| format!("{path}: service {name}: {}", why.text))
+    });
+    deploy(cx, subject, services.collect::<Result<_, _>>()?).await
 }
 
 async fn deploy(
@@ -117,6 +115,7 @@ async fn deploy(
     mut services: Vec<Description>,
 ) -> Result<(), Failure> {
     cx.until(files::is_ready).await;
+    cx.with(|around, _| around.get::<Database>().check_data())?;
     // Nothing changes unless all images are there.
     for Description { settings, .. } in &mut services {
         if let Err(failure) = containers::resolve(cx, subject, settings).await {
@@ -267,61 +266,6 @@ fn remove(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, 
     storing(
         Wish::Service(name.clone(), service.clone()).delete(),
         format!("removed {name}"),
-    )
-}
-
-fn node(call: &Call<'_>, index: usize, state: &State) -> Result<NodeNumber, Failure> {
-    let node = call.number(index).unwrap_or_default() as NodeNumber;
-    match state.reports.contains_key(&node) {
-        true => Ok(node),
-        false => Err(format!("node {node} has never reported; see schedule nodes").into()),
-    }
-}
-
-fn move_replica(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
-    let (state, name) = (state(around), call.text(0).unwrap_or_default());
-    let replica = state
-        .plan
-        .replicas
-        .iter()
-        .find(|it| it.name() == name && !it.is_leaving());
-    let replica = replica.ok_or("no such container; see schedule containers")?;
-    let node = node(call, 1, state)?;
-    let request = Request {
-        service: &replica.service,
-        needs: &replica.needs,
-    };
-    let target = request
-        .candidates(state, &|_| false)
-        .into_iter()
-        .find(|it| it.node == node);
-    let why = match target.and_then(|it| it.misfit) {
-        _ if replica.node == node => "it is already there".into(),
-        _ if replica.needs.is_exclusive => "it is exclusive; update its service with --node".into(),
-        Some(misfit) => misfit.to_string(),
-        None => {
-            return storing(
-                Wish::Move(replica.id, node).set(),
-                format!("moving {name} to node {node}"),
-            );
-        }
-    };
-    Err(format!("cannot move {name} to node {node}: {why}").into())
-}
-
-fn drain(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
-    let node = node(call, 0, state(around))?;
-    storing(
-        Wish::Drain(node).set(),
-        format!("draining node {node}; schedule nodes shows when it is empty"),
-    )
-}
-
-fn enable(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
-    let node = node(call, 0, state(around))?;
-    storing(
-        Wish::Drain(node).delete(),
-        format!("node {node} takes containers"),
     )
 }
 

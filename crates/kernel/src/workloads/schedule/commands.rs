@@ -1,9 +1,11 @@
 //! `schedule`: what runs where, and why.
 
 use super::Scheduler;
+use super::changes::offer;
 use super::images::holders;
+use super::options::Description;
 use super::placement::Request;
-use super::state::{Replica, Resources, Service, State, Status};
+use super::state::{NodeNumber, Replica, Resources, Service, State, Status};
 use crate::base::report::{Report, Value};
 use crate::subsystem::*;
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -17,11 +19,14 @@ pub const ROWS: Rows = &[command(
     Group::Workloads,
     "schedule",
     "keep containers running on the nodes of the cluster",
-    "run takes the options of containers run, and --replicas COUNT, --group NAME, --placement spread|cluster|partition|anti-affinity, --node NUMBER, --priority 0..255 and --exclusive. With --expose PORT, the service answers on port 8000 of every node, for the host NAME or NAME.mesh.",
+    "run takes the options of containers run, and --replicas COUNT, --group NAME, --placement spread|cluster|partition|anti-affinity, --node NUMBER, --priority 0..255, --gpus COUNT and --exclusive. With --expose PORT, the service answers on port 8000 of every node, for the host NAME or NAME.mesh.",
     actions! {
         "status" [] "list services", LOOK, look(status);
         "containers" [] "list the containers of all services", LOOK, look(containers);
         "nodes" [] "show what is reserved on each node", LOOK, look(nodes);
+        "resources" [] "show what each node has, and how much of it is reserved and used", LOOK, look(resources);
+        "place" [any_number_of("OPTION", Word::Phrase(offer))]
+            "show which node would get a container with these options of run", LOOK, look(place);
         "groups" [] "list placement groups", LOOK, look(groups);
         "why" [SERVICE] "show a service's problems, and which nodes could take a replica", LOOK, look(why);
         "crashes" [SERVICE] "show the last output of failed containers and of a failed update", AUDIT, look(crashes);
@@ -57,7 +62,10 @@ fn summary(state: &State, name: &str, service: &Service) -> &'static str {
             "rolled back",
         ),
         (any(&|it| it.revision != revision), "updating"),
-        (any(&|it| !state.is_current(it)), "moving"),
+        (
+            any(&|it| !state.is_current(it) || it.migration.is_some()),
+            "moving",
+        ),
         (any(&|it| !state.is_ready(it)), "starting"),
         (service.replicas == 0, "stopped"),
     ];
@@ -131,6 +139,7 @@ fn list(state: &State, mut replicas: Vec<&Replica>, report: &mut Report) {
     for replica in replicas {
         let (status, problem) = match state.status(replica) {
             _ if replica.is_leaving() => ("stopping", ""),
+            _ if replica.migration.is_some() => ("migrating", ""),
             None => ("assigned", ""),
             Some(Status::Pulling) => ("pulling", ""),
             Some(Status::Starting) => ("starting", ""),
@@ -145,18 +154,13 @@ fn list(state: &State, mut replicas: Vec<&Replica>, report: &mut Report) {
 
 fn nodes(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
     let Scheduler { state, leases, .. } = around.get();
-    if state.reports.is_empty() {
-        report
-            .text("")
-            .line("nodes report once there is a service; see help schedule");
-    }
+    explain_silence(state, report);
     let mut table = report.table(
         "nodes",
         columns![node state containers reserved_cpu_ratio reserved_bytes allocatable_bytes],
     );
     for (node, said) in &state.reports {
-        let there = state.plan.replicas.iter().filter(|it| it.node == *node);
-        let used = there.fold(Resources::default(), |sum, it| sum.plus(it.needs.resources));
+        let used = reserved(state, *node);
         let word = match state.wishes.drained.contains(node) {
             _ if !leases.is_held(around.now()) => None,
             _ if state.gone.contains(node) => Some("gone"),
@@ -169,6 +173,66 @@ fn nodes(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failu
             to: said.capacity.cpu_percent,
         };
         table.row(cells! { *node, word, used.containers, cpu, used.memory_bytes, said.capacity.memory_bytes });
+    }
+    warn(around, report);
+    Ok(())
+}
+
+fn explain_silence(state: &State, report: &mut Report) {
+    if state.reports.is_empty() {
+        report
+            .text("")
+            .line("nodes report once there is a service; see help schedule");
+    }
+}
+
+fn reserved(state: &State, node: NodeNumber) -> Resources {
+    let there = state.plan.replicas.iter().filter(|it| it.is_on(node));
+    there.fold(Resources::NONE, |sum, it| sum.plus(it.needs.resources))
+}
+
+fn resources(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
+    let state = &around.get::<Scheduler>().state;
+    explain_silence(state, report);
+    let mut table = report.table(
+        "resources",
+        columns![node amount cpu_ratio memory_bytes network_bytes_per_s disk_bytes gpus],
+    );
+    for (node, said) in &state.reports {
+        for (amount, it) in [
+            ("allocatable", said.capacity),
+            ("reserved", reserved(state, *node)),
+            ("used", said.load),
+        ] {
+            let cpu = Value::Ratio {
+                of: it.cpu_percent,
+                to: 100,
+            };
+            let network = Some(it.network_bytes_per_s).filter(|it| *it < u64::MAX);
+            let [disk, gpus] = [it.disk_bytes, it.gpus].map(|it| (amount != "used").then_some(it));
+            table.row(cells! { *node, amount, cpu, it.memory_bytes, network, disk, gpus });
+        }
+    }
+    warn(around, report);
+    Ok(())
+}
+
+fn place(call: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
+    let state = &around.get::<Scheduler>().state;
+    let Description {
+        settings, needs, ..
+    } = &Description::parse("container", call.arguments)?;
+    let request = Request {
+        service: &settings.name,
+        needs,
+    };
+    let chosen = request.choose(state, &|_| true);
+    explain_silence(state, report);
+    let mut table = report.table("nodes", columns![node chosen eligible reason]);
+    for it in request.candidates(state, &|_| false) {
+        let reason = it.misfit.map(|it| it.to_string()).unwrap_or_default();
+        table
+            .row(cells! { it.node, Some(it.node) == chosen, it.misfit.is_none(), reason.as_str() });
     }
     warn(around, report);
     Ok(())

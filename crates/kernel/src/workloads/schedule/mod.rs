@@ -6,8 +6,11 @@
 mod agent;
 mod changes;
 mod commands;
+mod gauge;
 mod images;
 pub mod lease;
+pub mod migrator;
+mod moves;
 mod options;
 pub mod placement;
 pub mod planner;
@@ -15,6 +18,8 @@ mod records;
 pub mod state;
 mod turn;
 
+pub(super) use changes::apply_text;
+pub use moves::{drain_this_node, has_replicas_here, movable_count};
 pub use turn::{ENTRY, Scheduler};
 
 limits! {

@@ -9,12 +9,13 @@ use crate::workloads::name;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
-pub const OPTIONS: [&str; 6] = [
+pub const OPTIONS: [&str; 7] = [
     "--replicas",
     "--group",
     "--placement",
     "--node",
     "--priority",
+    "--gpus",
     "--exclusive",
 ];
 /// Leaves room for the number of a replica in a container's name.
@@ -27,7 +28,7 @@ pub struct Description {
     pub settings: Settings,
     /// `None` keeps the number that the service has.
     pub replicas: Option<usize>,
-    needs: Needs,
+    pub needs: Needs,
 }
 
 impl Description {
@@ -56,6 +57,13 @@ impl Description {
             cpu_percent: settings.cpu_percent % 100,
             memory_bytes: settings.memory_bytes as u64,
             containers: 1,
+            gpus: 0,
+            network_bytes_per_s: settings.network_bytes_per_s.unwrap_or(0),
+            // Other files are in memory.
+            disk_bytes: settings
+                .disk_bytes
+                .filter(|_| !settings.volumes.is_empty())
+                .unwrap_or(0),
         };
         let needs = Needs {
             resources,
@@ -99,10 +107,11 @@ impl Description {
             }
             "--node" => needs.node = Some(parse_node(value).map_err(|_| "the number of a node")?),
             "--priority" => needs.priority = value.parse().map_err(|_| "a number from 0 to 255")?,
+            "--gpus" => needs.resources.gpus = value.parse().map_err(|_| "a number")?,
             "--exclusive" => needs.is_exclusive = value.parse().map_err(|_| "true or false")?,
             _ => {
                 return Err(
-                    "replicas, group, placement, node, priority or exclusive as a key of deploy",
+                    "replicas, group, placement, node, priority, gpus or exclusive as a key of deploy",
                 );
             }
         }

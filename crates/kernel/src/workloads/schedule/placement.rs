@@ -4,6 +4,14 @@ use super::state::{Needs, NodeNumber, Placement, Replica, Resources, State, Stra
 use alloc::vec::Vec;
 use core::fmt;
 
+type Dimension = fn(&Resources) -> u64;
+
+const CPU: Dimension = |it| it.cpu_percent;
+const MEMORY: Dimension = |it| it.memory_bytes;
+const GPUS: Dimension = |it| it.gpus;
+const NETWORK: Dimension = |it| it.network_bytes_per_s;
+const DISK: Dimension = |it| it.disk_bytes;
+
 /// The first test that a node fails.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Misfit {
@@ -14,6 +22,9 @@ pub enum Misfit {
     Containers,
     Memory { free_bytes: u64 },
     Cpu { free_percent: u64 },
+    Gpus { free: u64 },
+    Bandwidth { free_bytes_per_s: u64 },
+    Disk { free_bytes: u64 },
 }
 
 impl fmt::Display for Misfit {
@@ -28,6 +39,15 @@ impl fmt::Display for Misfit {
             Self::Containers => f.write_str("too many containers"),
             Self::Memory { free_bytes } => {
                 write!(f, "not enough memory: {} KiB free", free_bytes >> 10)
+            }
+            Self::Gpus { free } => write!(f, "not enough GPUs: {free} free"),
+            Self::Bandwidth { free_bytes_per_s } => write!(
+                f,
+                "not enough bandwidth: {} KiB/s free",
+                free_bytes_per_s >> 10
+            ),
+            Self::Disk { free_bytes } => {
+                write!(f, "not enough disk space: {} MiB free", free_bytes >> 20)
             }
             Self::Cpu { free_percent } => {
                 write!(f, "not enough CPU: {free_percent} % of a core free")
@@ -50,12 +70,27 @@ pub struct Candidate {
     pub misfit: Option<Misfit>,
     capacity: Resources,
     used: Resources,
+    load: Resources,
+    /// Its containers use nine tenths of its CPU or of its link, whatever they have reserved.
+    is_saturated: bool,
     /// Replicas of the request's group that stay there.
     members: i64,
     has_conflict: bool,
 }
 
-impl Request<'_> {
+impl<'a> Request<'a> {
+    pub fn like(replica: &'a Replica) -> Self {
+        Self {
+            service: &replica.service,
+            needs: &replica.needs,
+        }
+    }
+
+    pub fn misfit_on(self, state: &State, node: NodeNumber) -> Option<Misfit> {
+        let nodes = self.candidates(state, &|_| false);
+        nodes.iter().find(|it| it.node == node)?.misfit
+    }
+
     /// All nodes, as if the replicas that are `ignored` had stopped.
     pub fn candidates(self, state: &State, ignored: &dyn Fn(&Replica) -> bool) -> Vec<Candidate> {
         let nodes = state.reports.iter().map(|(node, report)| {
@@ -67,19 +102,26 @@ impl Request<'_> {
             Candidate {
                 node: *node,
                 capacity,
+                load: report.load,
+                is_saturated: [CPU, NETWORK]
+                    .iter()
+                    .any(|of| of(&report.load) > of(&report.capacity) / 10 * 9),
                 ..Candidate::default()
             }
         });
         let mut nodes: Vec<_> = nodes.collect();
         for replica in state.plan.replicas.iter().filter(|it| !ignored(it)) {
-            let Ok(place) = nodes.binary_search_by_key(&replica.node, |it| it.node) else {
-                continue;
-            };
-            let node = &mut nodes[place];
-            node.used = node.used.plus(replica.needs.resources);
-            if replica.needs.group == self.needs.group {
-                node.members += i64::from(state.is_current(replica));
-                node.has_conflict |= self.conflicts_with(replica);
+            for number in replica.nodes() {
+                let Ok(place) = nodes.binary_search_by_key(&number, |it| it.node) else {
+                    continue;
+                };
+                let node = &mut nodes[place];
+                node.used = node.used.plus(replica.needs.resources);
+                if replica.needs.group == self.needs.group {
+                    node.members +=
+                        i64::from(number == replica.home() && state.is_current(replica));
+                    node.has_conflict |= self.conflicts_with(replica);
+                }
             }
         }
         for node in &mut nodes {
@@ -122,8 +164,10 @@ impl Request<'_> {
             },
             wanted,
         ) = (candidate, self.needs.resources);
-        let free_bytes = capacity.memory_bytes.saturating_sub(used.memory_bytes);
-        let free_percent = capacity.cpu_percent.saturating_sub(used.cpu_percent);
+        let lacks = |of: Dimension, misfit: fn(u64) -> Misfit| {
+            let free = of(capacity).saturating_sub(of(used));
+            (of(&wanted) > free, misfit(free))
+        };
         let tests = [
             (state.gone.contains(node), Misfit::Gone),
             (state.wishes.drained.contains(node), Misfit::Drained),
@@ -133,14 +177,13 @@ impl Request<'_> {
             ),
             (candidate.has_conflict, Misfit::Group),
             (used.containers >= capacity.containers, Misfit::Containers),
-            (
-                wanted.memory_bytes > free_bytes,
-                Misfit::Memory { free_bytes },
-            ),
-            (
-                wanted.cpu_percent > free_percent,
-                Misfit::Cpu { free_percent },
-            ),
+            lacks(MEMORY, |free_bytes| Misfit::Memory { free_bytes }),
+            lacks(CPU, |free_percent| Misfit::Cpu { free_percent }),
+            lacks(GPUS, |free| Misfit::Gpus { free }),
+            lacks(NETWORK, |free_bytes_per_s| Misfit::Bandwidth {
+                free_bytes_per_s,
+            }),
+            lacks(DISK, |free_bytes| Misfit::Disk { free_bytes }),
         ];
         tests
             .into_iter()
@@ -148,26 +191,31 @@ impl Request<'_> {
     }
 
     /// Lower is better; of equal nodes, the first wins.
-    fn rank(self, strategy: Strategy, node: &Candidate) -> (i64, i64) {
+    fn rank(self, strategy: Strategy, node: &Candidate) -> (i64, bool, i64) {
         const WHOLE: i64 = 1 << 16;
-        let after = node.used.plus(self.needs.resources);
-        let share = |used: u64, capacity: u64| {
-            (used.min(capacity).saturating_mul(WHOLE as u64) / capacity.max(1)) as i64
+        let share = |of: Dimension, measured: u64| {
+            let after = of(&node.used)
+                .max(measured)
+                .saturating_add(of(&self.needs.resources));
+            let capacity = of(&node.capacity);
+            (after.min(capacity).saturating_mul(WHOLE as u64) / capacity.max(1)) as i64
         };
-        let cpu = share(after.cpu_percent, node.capacity.cpu_percent);
-        let memory = share(after.memory_bytes, node.capacity.memory_bytes);
+        // Memory cannot be used without being reserved.
+        let (cpu, memory) = (share(CPU, CPU(&node.load)), share(MEMORY, 0));
+        let all =
+            cpu + memory + share(NETWORK, NETWORK(&node.load)) + share(GPUS, 0) + share(DISK, 0);
         let by_group = match self.needs.placement {
             Placement::Spread | Placement::AntiAffinity => node.members,
             // A partition that spread out would leave no node to the others.
             Placement::Cluster | Placement::Partition => -node.members,
         };
         let by_strategy = match strategy {
-            Strategy::Balanced => cpu + memory,
+            Strategy::Balanced => all,
             Strategy::FirstFit => 0,
-            Strategy::BestFit => -(cpu + memory),
+            Strategy::BestFit => -all,
             Strategy::BinPack if node.used.containers == 0 => i64::MAX,
-            Strategy::BinPack => 2 * (cpu - memory).abs() - (cpu + memory),
+            Strategy::BinPack => 2 * (cpu - memory).abs() - all,
         };
-        (by_group, by_strategy)
+        (by_group, node.is_saturated, by_strategy)
     }
 }

@@ -5,6 +5,10 @@
 //! no new replica while the plan has as many as it wants; a ready replica gives way to an update only when its
 //! replacement is ready, unless there is no room for both.
 
+mod migrations;
+
+pub use migrations::obstacle;
+
 use super::REPLICAS_MAX;
 use super::placement::Request;
 use super::state::{NodeNumber, Phase, Plan, Replica, ReplicaId, State, Status, Template, port_of};
@@ -19,6 +23,7 @@ pub fn next_plan(state: &State) -> Option<Plan> {
         promised: BTreeMap::new(),
     };
     planner.forget_stopped();
+    planner.end_migrations();
     planner.choose_versions();
     let mut services: Vec<_> = state.wishes.services.iter().collect();
     // Within a priority, large ones go first: small ones fill the gaps.
@@ -28,6 +33,7 @@ pub fn next_plan(state: &State) -> Option<Plan> {
     });
     for (name, service) in services {
         let template = planner.state.plan.rollouts[name].target.clone();
+        planner.begin_migrations(name);
         planner.shrink(name, service.replicas);
         planner.grow(name, service.replicas, &template);
     }
@@ -54,13 +60,16 @@ impl Planner {
             gone,
         } = &mut self.state;
         plan.replicas.retain_mut(|replica| {
-            let is_gone = gone.contains(&replica.node);
             if let Phase::Leaving(since) = replica.phase {
-                let report = reports.get(&replica.node);
-                let has_stopped = report
-                    .is_some_and(|it| it.plan >= since && !it.replicas.contains_key(&replica.id));
-                return !has_stopped && !is_gone;
+                return replica.nodes().any(|node| {
+                    let report = reports.get(&node);
+                    let has_stopped = report.is_some_and(|it| {
+                        it.plan >= since && !it.replicas.contains_key(&replica.id)
+                    });
+                    !has_stopped && !gone.contains(&node)
+                });
             }
+            let is_gone = gone.contains(&replica.node) && replica.migration.is_none();
             replica.phase = match is_gone || !wishes.services.contains_key(&replica.service) {
                 true => Phase::Leaving(plan.number + 1),
                 // Whoever still needs its room says so again.
@@ -123,6 +132,7 @@ impl Planner {
     }
 
     fn stop(&mut self, id: ReplicaId) {
+        self.note_replacement(id);
         self.set_phase(id, Phase::Leaving(self.state.plan.number + 1));
     }
 
@@ -207,7 +217,7 @@ impl Planner {
             revision: template.revision,
             node,
             needs: template.needs.clone(),
-            phase: Phase::Active,
+            ..Replica::default()
         });
     }
 
@@ -246,7 +256,8 @@ impl Planner {
             return;
         };
         self.promised.insert(node, request.needs.priority);
-        for victim in victims {
+        // Where the others end up is seen later.
+        for victim in victims.iter().filter(|it| it.migration.is_none()) {
             let state = &self.state;
             let wanted = state
                 .wishes
@@ -283,16 +294,16 @@ impl Planner {
             .plan
             .replicas
             .iter()
-            .filter(|it| it.node == node && !it.is_leaving());
+            .filter(|it| it.is_on(node) && !it.is_leaving());
         let mut lesser: Vec<_> = there
             .filter(|it| it.needs.priority < request.needs.priority)
             .collect();
-        lesser.sort_by_key(|it| Reverse(it.needs.priority));
+        lesser.sort_by_key(|it| (it.home() != node, Reverse(it.needs.priority)));
         let mut leaving: BTreeSet<_> = lesser.iter().map(|it| it.id).collect();
         lesser.retain(|replica| {
             leaving.remove(&replica.id);
             let nodes = request.candidates(&self.state, &|it| {
-                it.node != node || it.is_leaving() || leaving.contains(&it.id)
+                !it.is_on(node) || it.is_leaving() || leaving.contains(&it.id)
             });
             let fits = nodes
                 .iter()

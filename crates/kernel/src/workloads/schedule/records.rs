@@ -18,7 +18,7 @@ const WISHES: &[u8] = SCHEDULE[0];
 const PLANS: &[u8] = SCHEDULE[1];
 const REPORTS: &[u8] = SCHEDULE[2];
 /// The first byte of every value. Change it with the types in `state.rs`.
-const FORMAT: u8 = 1;
+const FORMAT: u8 = 2;
 
 /// One field of the wishes.
 #[derive(Serialize, Deserialize)]
@@ -27,6 +27,7 @@ pub enum Wish {
     Drain(NodeNumber),
     Move(ReplicaId, NodeNumber),
     Policy(Policy),
+    Migrate(ReplicaId, (NodeNumber, u32)),
 }
 
 impl Wish {
@@ -35,6 +36,7 @@ impl Wish {
             Self::Service(name, _) => format!("service {name}"),
             Self::Drain(node) => format!("drain {node}"),
             Self::Move(id, _) => format!("move {id}"),
+            Self::Migrate(id, _) => format!("migrate {id}"),
             Self::Policy(_) => "policy".into(),
         }
     }
@@ -52,6 +54,7 @@ impl Wish {
             Self::Service(name, service) => wishes.services.extend([(name, service)]),
             Self::Drain(node) => wishes.drained.extend([node]),
             Self::Move(id, node) => wishes.moves.extend([(id, node)]),
+            Self::Migrate(id, wish) => wishes.migrations.extend([(id, wish)]),
             Self::Policy(policy) => wishes.policy = policy,
         }
     }
@@ -151,9 +154,20 @@ impl Reader {
                 number.to_string().as_bytes(),
             ]));
         }
-        let mut moves = state.wishes.moves.iter();
-        let (id, node) =
-            moves.find(|(id, _)| state.plan.replicas.iter().all(|it| it.id != **id))?;
-        Some(Wish::Move(*id, *node).delete())
+        let is_gone = |id: &ReplicaId| state.plan.replicas.iter().all(|it| it.id != *id);
+        let Wishes {
+            moves, migrations, ..
+        } = &state.wishes;
+        let moves = moves.iter().map(|(id, node)| (id, Wish::Move(*id, *node)));
+        let migrations = migrations
+            .iter()
+            .map(|(id, wish)| (id, Wish::Migrate(*id, *wish)));
+        Some(
+            moves
+                .chain(migrations)
+                .find(|(id, _)| is_gone(id))?
+                .1
+                .delete(),
+        )
     }
 }

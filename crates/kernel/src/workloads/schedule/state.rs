@@ -3,10 +3,12 @@
 //! Each part has one kind of writer: commands write wishes, the leader writes the plan, every node its own report.
 
 use crate::base::digest::Digest;
+use crate::base::membership::is_on_cluster_network;
+pub use crate::workloads::containers::migration::{Figures, Outcome};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
-use core::net::IpAddr;
+use core::net::{IpAddr, Ipv4Addr};
 use serde::{Deserialize, Serialize};
 
 pub type NodeNumber = u8;
@@ -14,6 +16,8 @@ pub type ReplicaId = u32;
 
 /// Replicas listen on these ports of their nodes.
 const PORTS: core::ops::Range<u32> = 20_000..30_000;
+/// Their own addresses begin here, one for each port.
+const ADDRESSES: Ipv4Addr = Ipv4Addr::new(10, 77, 128, 0);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Resources {
@@ -21,14 +25,31 @@ pub struct Resources {
     pub cpu_percent: u64,
     pub memory_bytes: u64,
     pub containers: u64,
+    pub gpus: u64,
+    pub network_bytes_per_s: u64,
+    pub disk_bytes: u64,
 }
 
 impl Resources {
+    pub const NONE: Self = Self {
+        cpu_percent: 0,
+        memory_bytes: 0,
+        containers: 0,
+        gpus: 0,
+        network_bytes_per_s: 0,
+        disk_bytes: 0,
+    };
+
     pub const fn plus(self, other: Self) -> Self {
         Self {
             cpu_percent: self.cpu_percent.saturating_add(other.cpu_percent),
             memory_bytes: self.memory_bytes.saturating_add(other.memory_bytes),
             containers: self.containers.saturating_add(other.containers),
+            gpus: self.gpus.saturating_add(other.gpus),
+            network_bytes_per_s: self
+                .network_bytes_per_s
+                .saturating_add(other.network_bytes_per_s),
+            disk_bytes: self.disk_bytes.saturating_add(other.disk_bytes),
         }
     }
 }
@@ -146,11 +167,14 @@ pub struct Wishes {
     pub services: BTreeMap<String, Service>,
     pub drained: BTreeSet<NodeNumber>,
     pub moves: BTreeMap<ReplicaId, NodeNumber>,
+    /// Each with a random number, and tried once.
+    pub migrations: BTreeMap<ReplicaId, (NodeNumber, u32)>,
     pub policy: Policy,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub enum Phase {
+    #[default]
     Active,
     /// It makes room for a higher priority as soon as its replacement is ready.
     Yielding,
@@ -158,8 +182,8 @@ pub enum Phase {
     Leaving(u64),
 }
 
-/// A container on a node. It never changes its node or its revision: another one replaces it.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+/// A container on a node. It never changes its revision: another one replaces it.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Replica {
     pub id: ReplicaId,
     pub service: String,
@@ -167,9 +191,59 @@ pub struct Replica {
     pub node: NodeNumber,
     pub needs: Needs,
     pub phase: Phase,
+    /// Meanwhile it holds resources on both nodes, and neither starts it anew.
+    pub migration: Option<Migration>,
+    /// The number of the last wish to migrate it that was taken up.
+    pub last_wish: Option<u32>,
+    /// Attempts in a row, without those that somebody has asked for.
+    pub failed_migrations: u8,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Migration {
+    /// All nodes do theirs in this order, so none waits for another in a circle.
+    pub number: u32,
+    pub to: NodeNumber,
+    pub wish: Option<u32>,
+}
+
+/// A migration that is over, or was not possible.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct PastMigration {
+    pub container: String,
+    pub from: NodeNumber,
+    pub to: Option<NodeNumber>,
+    pub wish: Option<u32>,
+    pub ending: Ending,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Ending {
+    Migrated {
+        figures: Option<Figures>,
+        broken: usize,
+    },
+    Stayed(String),
+    Replaced(String),
 }
 
 impl Replica {
+    /// Those on which it may be running.
+    pub fn nodes(&self) -> impl Iterator<Item = NodeNumber> + use<> {
+        [self.node]
+            .into_iter()
+            .chain(self.migration.map(|it| it.to))
+    }
+
+    pub fn is_on(&self, node: NodeNumber) -> bool {
+        self.nodes().any(|it| it == node)
+    }
+
+    /// Where it is to stay.
+    pub fn home(&self) -> NodeNumber {
+        self.migration.map_or(self.node, |it| it.to)
+    }
+
     pub fn name(&self) -> String {
         alloc::format!("{}-{}", self.service, self.id)
     }
@@ -181,6 +255,12 @@ impl Replica {
 
 pub const fn port_of(id: ReplicaId) -> u16 {
     (PORTS.start + id % (PORTS.end - PORTS.start)) as u16
+}
+
+pub const fn address_of(id: ReplicaId) -> IpAddr {
+    IpAddr::V4(Ipv4Addr::from_bits(
+        ADDRESSES.to_bits() + port_of(id) as u32 - PORTS.start,
+    ))
 }
 
 /// Which version of a service is to run.
@@ -211,6 +291,9 @@ pub struct Plan {
     pub last_id: ReplicaId,
     pub rollouts: BTreeMap<String, Rollout>,
     pub replicas: Vec<Replica>,
+    pub last_migration: u32,
+    /// The latest ones.
+    pub past_migrations: Vec<PastMigration>,
 }
 
 impl Plan {
@@ -251,6 +334,12 @@ pub struct NodeReport {
     pub region: Option<String>,
     /// What is left for the scheduler beside containers that were started by hand.
     pub capacity: Resources,
+    /// CPU, memory and bandwidth that all its containers were measured to use.
+    pub load: Resources,
+    /// Replicas whose programs can be saved.
+    pub savable: BTreeSet<ReplicaId>,
+    /// By their numbers; the one without an outcome is under way.
+    pub migrations: BTreeMap<u32, Option<Outcome>>,
     /// Every replica that may be running there.
     pub replicas: BTreeMap<ReplicaId, Status>,
     /// How the digests of the plan's images begin, as far as it has them.
@@ -269,19 +358,39 @@ pub struct State {
 
 impl State {
     pub fn status(&self, replica: &Replica) -> Option<&Status> {
-        self.reports.get(&replica.node)?.replicas.get(&replica.id)
+        match self.reports.get(&replica.node)?.replicas.get(&replica.id) {
+            // It was ready when the migration began, and has left since.
+            None | Some(Status::Starting) if replica.migration.is_some() => Some(&Status::Ready),
+            status => status,
+        }
+    }
+
+    pub fn outcome(&self, node: NodeNumber, migration: Migration) -> Option<&Outcome> {
+        self.reports
+            .get(&node)?
+            .migrations
+            .get(&migration.number)?
+            .as_ref()
+    }
+
+    /// That of a node to which the addresses of replicas can be routed.
+    pub fn cluster_address(&self, node: NodeNumber) -> Option<IpAddr> {
+        self.reports
+            .get(&node)?
+            .address
+            .filter(|it| is_on_cluster_network(*it))
     }
 
     pub fn is_ready(&self, replica: &Replica) -> bool {
         !replica.is_leaving() && self.status(replica) == Some(&Status::Ready)
     }
 
-    /// Is it to stay as and where it is?
+    /// Is it to stay, instead of being replaced?
     pub fn is_current(&self, replica: &Replica) -> bool {
         let rollout = self.plan.rollouts.get(&replica.service);
         replica.phase == Phase::Active
             && rollout.is_some_and(|it| it.target.revision == replica.revision)
-            && !self.wishes.drained.contains(&replica.node)
+            && (replica.migration.is_some() || !self.wishes.drained.contains(&replica.node))
             && !self.wishes.moves.contains_key(&replica.id)
     }
 }

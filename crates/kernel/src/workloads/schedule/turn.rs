@@ -1,10 +1,12 @@
 //! The scheduler's turn: reads the store, follows the plan, reports, plans.
 
-use super::agent::Agent;
+use super::agent::{Agent, ContainerMover};
+use super::gauge::Gauge;
 use super::images::Images;
 use super::lease::{BEAT_EVERY, Leases};
+use super::migrator::Migrator;
 use super::records::{self, Reader};
-use super::state::{NodeNumber, NodeReport, Plan, Resources, State, port_of};
+use super::state::{Migration, NodeNumber, NodeReport, Outcome, Plan, State, address_of, port_of};
 use super::{REPLICAS_MAX, SCHEDULED_SERVICES_MAX, planner};
 use crate::base::job::Order;
 use crate::base::log::Level;
@@ -16,15 +18,18 @@ use crate::cluster::database::Database;
 use crate::net::directory::Listings;
 use crate::net::network::Network;
 use crate::net::packet::Endpoint;
-use crate::subsystem::{Answer, Around, Entry, Subsystem, question};
-use crate::workloads::containers::Containers;
+use crate::subsystem::{Answer, Around, Entry, Reply, Subsystem, question};
 use alloc::boxed::Box;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::net::Ipv4Addr;
 
 pub const ENTRY: Entry = Entry {
-    commands: &[super::commands::ROWS, super::changes::ROWS],
+    commands: &[
+        super::commands::ROWS,
+        super::changes::ROWS,
+        super::moves::ROWS,
+    ],
     limits: &[super::OWN],
     ..Entry::of(|_| Box::<Scheduler>::default())
 };
@@ -48,6 +53,10 @@ counters! {
         reports,
         /// Reports and plans that the store has refused.
         writes_failed,
+/// Containers that have migrated to this node.
+migrations,
+/// Migrations from this node that have failed.
+migrations_failed,
     }
 }
 
@@ -60,6 +69,10 @@ pub struct Scheduler {
     pub(super) problem: Option<String>,
     reader: Reader,
     agent: Agent,
+    migrator: Migrator,
+    gauge: Gauge,
+    /// Commands that wait for the state to change.
+    pub(super) watchers: Vec<Reply<()>>,
     due: Option<Instant>,
     is_active: bool,
     reported: Option<(Instant, NodeReport)>,
@@ -79,7 +92,7 @@ enum Planning {
 }
 
 /// A machine outside of any cluster is its own node 1.
-fn node(around: &Around) -> NodeNumber {
+pub(super) fn node(around: &Around) -> NodeNumber {
     around.get::<Cluster>().node().unwrap_or(1)
 }
 
@@ -91,7 +104,11 @@ impl Scheduler {
         let has_work =
             !(wishes.services.is_empty() && plan.rollouts.is_empty() && plan.replicas.is_empty());
         let is_held = self.leases.is_held(now);
-        self.is_active = has_work || is_held || !self.agent.is_idle() || !self.images.is_idle();
+        self.is_active = has_work
+            || is_held
+            || !self.agent.is_idle()
+            || !self.images.is_idle()
+            || !self.migrator.known.is_empty();
         if self.is_active {
             let report = self.follow(around);
             if has_work {
@@ -120,10 +137,11 @@ impl Scheduler {
             Some(false) => {}
             Some(true) => {
                 self.is_stale = true;
-                around
-                    .get_mut::<Network>()
-                    .directory
-                    .replace(listings(&self.state));
+                self.watchers.drain(..).for_each(|it| it.send(()));
+                let network = around.get_mut::<Network>();
+                route(&self.state, network);
+                let listings = listings(&self.state, network);
+                network.directory.replace(listings);
             }
             None => {
                 self.problem = Some(
@@ -133,20 +151,62 @@ impl Scheduler {
         }
     }
 
+    fn migrate(&mut self, around: &mut Around) {
+        let (now, node, state) = (around.now(), node(around), &self.state);
+        let before = self.migrator.known.clone();
+        let mut mover = ContainerMover {
+            now,
+            node,
+            state,
+            agent: &mut self.agent,
+            containers: around.get_mut(),
+            unavailable: self.images.failure.as_ref().map(|it| it.0),
+        };
+        self.migrator
+            .step(node, state, self.leases.is_held(now), &mut mover);
+        for replica in &state.plan.replicas {
+            let Some(Migration { number, .. }) = replica.migration else {
+                continue;
+            };
+            let (name, known) = (replica.name(), self.migrator.known.get(&number));
+            match known.filter(|_| known != before.get(&number)) {
+                Some(Some(Outcome::Arrived { .. })) => {
+                    self.counters.migrations += 1;
+                    around.note(
+                        Level::Info,
+                        "schedule",
+                        format_args!("{name} has migrated from node {}", replica.node),
+                    );
+                }
+                Some(Some(Outcome::Kept(why))) => {
+                    self.counters.migrations_failed += 1;
+                    around.note(
+                        Level::Warn,
+                        "schedule",
+                        format_args!("cannot migrate {name}: {why}"),
+                    );
+                }
+                _ => {}
+            }
+        }
+    }
+
     fn follow(&mut self, around: &mut Around) -> NodeReport {
+        self.gauge.step(around);
+        self.migrate(around);
         let (now, node, plan) = (around.now(), node(around), &self.state.plan);
         let images = self
             .images
             .follow(&self.state, self.leases.is_held(now), around);
-        let replicas = self
-            .agent
-            .step(now, (node, plan, &self.leases), around.get_mut());
+        let replicas = around.with(|network: &mut Network, around| {
+            self.agent.step(
+                now,
+                (node, plan, &self.leases),
+                network.tcp(),
+                around.get_mut(),
+            )
+        });
         let config = &around.boot().config;
-        let (containers, memory_bytes) = around
-            .get::<Containers>()
-            .room_to_schedule(config.compiler.is_some());
-        // Programs leave the first core to the control loop, unless it is the only one.
-        let cores = around.cpu().cores.len().max(2) - 1;
         NodeReport {
             plan: plan.number,
             address: match around.get::<Cluster>().node() {
@@ -157,11 +217,10 @@ impl Scheduler {
                 None => Some(Ipv4Addr::LOCALHOST.into()),
             },
             region: config.cluster.region.as_ref().map(ToString::to_string),
-            capacity: Resources {
-                cpu_percent: 100 * cores as u64,
-                memory_bytes: memory_bytes as u64,
-                containers: containers as u64,
-            },
+            capacity: self.gauge.capacity(around),
+            load: self.gauge.load,
+            savable: self.agent.savable(around.get()),
+            migrations: self.migrator.known.clone(),
             replicas,
             images,
         }
@@ -248,8 +307,24 @@ fn write(request: Vec<u8>, around: &mut Around) -> Answer<Vec<u8>> {
     answer
 }
 
+/// During a migration, its two nodes know better than the plan where the address is.
+fn route(state: &State, network: &mut Network) {
+    network.route_floating(|routes| {
+        let planned = state.plan.replicas.iter().filter_map(|replica| {
+            let address = address_of(replica.id);
+            let known = routes.get(&address).copied().filter(|known| {
+                replica
+                    .nodes()
+                    .any(|it| state.cluster_address(it) == Some(*known))
+            });
+            Some((address, known.or(state.cluster_address(replica.node))?))
+        });
+        *routes = planned.collect();
+    });
+}
+
 /// The replicas that the mesh may send requests to.
-fn listings(state: &State) -> Listings {
+fn listings(state: &State, network: &Network) -> Listings {
     let served = state
         .plan
         .rollouts
@@ -262,9 +337,10 @@ fn listings(state: &State) -> Listings {
             .filter(|it| state.is_ready(it))
             .filter_map(|replica| {
                 let node = state.reports.get(&replica.node)?;
+                let own = Some(address_of(replica.id)).filter(|it| network.is_floating(*it));
                 Some((
                     Endpoint {
-                        address: node.address?,
+                        address: own.or(node.address)?,
                         port: port_of(replica.id),
                     },
                     node.region.clone(),

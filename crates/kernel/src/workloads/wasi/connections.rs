@@ -10,6 +10,7 @@ use alloc::collections::VecDeque;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::net::IpAddr;
+use serde::{Deserialize, Serialize};
 
 /// More than a program without threads serves well.
 pub const CONNECTIONS_MAX: usize = 32;
@@ -23,7 +24,7 @@ pub struct Connections {
     /// Those that the program wants opened, and where to.
     pub dialed: VecDeque<(usize, Endpoint)>,
     pub lookup: Lookup,
-    places: [Option<Box<Connection>>; PLACES],
+    pub(super) places: [Option<Box<Connection>>; PLACES],
 }
 
 /// The name of a host that the program waits for.
@@ -36,7 +37,7 @@ pub enum Lookup {
 }
 
 /// How far an outgoing connection is.
-#[derive(Clone, Copy, PartialEq, Eq, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub enum Dial {
     Unconnected,
     Wanted,

@@ -5,11 +5,12 @@
 use super::errno::Errno;
 use super::tree::NodeId;
 use alloc::vec::Vec;
+use serde::{Deserialize, Serialize};
 
 /// As many as small programs have open on other systems, four times over.
 const DESCRIPTORS_MAX: usize = 256;
 
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Serialize, Deserialize)]
 pub struct Descriptor {
     pub target: Target,
     pub flags: Flags,
@@ -17,10 +18,12 @@ pub struct Descriptor {
     pub can_write: bool,
 }
 
+/// `FDFLAGS` of the interface.
+#[derive(Clone, Copy, Default, Serialize, Deserialize)]
+pub struct Flags(u16);
+
 bitflags::bitflags! {
-    /// `FDFLAGS` of the interface.
-    #[derive(Clone, Copy, Default)]
-    pub struct Flags: u16 {
+    impl Flags: u16 {
         const APPEND = 1;
         const DATA_SYNC = 2;
         const NON_BLOCKING = 4;
@@ -29,7 +32,7 @@ bitflags::bitflags! {
     }
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Target {
     Input,
     Output,
@@ -58,7 +61,7 @@ impl Target {
     }
 }
 
-#[derive(Clone, Default)]
+#[derive(Clone, Default, Serialize, Deserialize)]
 pub struct Descriptors(Vec<Option<Descriptor>>);
 
 impl Descriptors {

@@ -1,6 +1,8 @@
 //! Error numbers of WASI preview 1, as programs see them.
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+use serde::{Deserialize, Serialize};
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[repr(u16)]
 pub enum Errno {
     Access = 2,

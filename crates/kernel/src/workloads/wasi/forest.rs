@@ -16,7 +16,7 @@ pub struct Mount {
 }
 
 pub struct Forest {
-    own: Tree,
+    pub(super) own: Tree,
     /// What all trees together may grow to.
     pub bytes_max: usize,
     pub mounts: Vec<Mount>,

@@ -14,6 +14,7 @@ mod names;
 mod path;
 mod poll;
 mod process;
+mod saved;
 mod sockets;
 mod streams;
 mod tree;
@@ -24,6 +25,7 @@ pub use descriptor::Descriptors;
 pub use errno::Errno;
 pub use forest::{Forest, Mount};
 pub use guest::Guest;
+pub use saved::SavedWorld;
 pub use tree::{Content, Kept, NodeId, Tree};
 pub use world::{Outcome, Start, Stop, World};
 
@@ -32,7 +34,7 @@ pub const MODULE: &str = "wasi_snapshot_preview1";
 const ARGUMENTS_MAX: usize = 9;
 
 /// What the program has handed over.
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Copy, Default, serde::Serialize, serde::Deserialize)]
 pub struct Arguments([u64; ARGUMENTS_MAX]);
 
 impl Arguments {

@@ -51,7 +51,7 @@ pub fn poll_oneoff(world: &mut World, guest: &mut Guest<'_>, call: &Arguments) -
     if count == 0 || count > SUBSCRIPTIONS_MAX {
         return Err(Errno::Invalid.into());
     }
-    let now = world.now();
+    let now = world.monotonic();
     let since = *world.waits_since.get_or_insert(now);
     let mut until: Option<Instant> = None;
     let mut ready = 0;
@@ -76,7 +76,7 @@ pub fn poll_oneoff(world: &mut World, guest: &mut Guest<'_>, call: &Arguments) -
         }
     }
     match ready {
-        0 => Err(Stop::Waits(until)),
+        0 => Err(Stop::Waits(until.map(|at| world.now() + at.since(now)))),
         _ => Ok(guest.set_u32(call.int(3), ready)?),
     }
 }

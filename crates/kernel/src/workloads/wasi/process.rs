@@ -55,7 +55,7 @@ pub fn clock_res_get(_: &mut World, guest: &mut Guest<'_>, call: &Arguments) -> 
 pub fn clock_time_get(world: &mut World, guest: &mut Guest<'_>, call: &Arguments) -> Outcome {
     let time = match call.int(0) {
         REALTIME => world.time(),
-        MONOTONIC => world.now().as_nanos(),
+        MONOTONIC => world.monotonic().as_nanos(),
         _ => return Err(Errno::Invalid.into()),
     };
     Ok(guest.set_u64(call.int(2), time)?)

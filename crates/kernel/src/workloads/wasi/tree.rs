@@ -8,22 +8,25 @@ use crate::storage::fat::LongName;
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
+use serde::{Deserialize, Serialize};
 
 /// What a node takes besides its contents.
 const NODE_BYTES: usize = 256;
 const NAME_BYTES_MAX: usize = 255;
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct NodeId {
     tree: u8,
     index: u32,
 }
 
+#[derive(Serialize, Deserialize)]
 pub struct Tree {
     number: u8,
     /// Counts changes.
     stamp: u64,
     /// `None` if nothing of it outlives the program.
+    #[serde(skip)]
     pub kept: Option<Kept>,
     nodes: Vec<Option<Node>>,
     used: usize,
@@ -44,6 +47,7 @@ pub struct Kept {
     pub failure: Option<Errno>,
 }
 
+#[derive(Serialize, Deserialize)]
 pub struct Node {
     pub content: Content,
     /// The last change.
@@ -55,6 +59,7 @@ pub struct Node {
     pub times: Times,
 }
 
+#[derive(Serialize, Deserialize)]
 pub enum Content {
     File(Vec<u8>),
     Directory(BTreeMap<Box<str>, NodeId>),
@@ -62,7 +67,7 @@ pub enum Content {
 }
 
 /// In nanoseconds since 1970.
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Copy, Default, Serialize, Deserialize)]
 pub struct Times {
     pub accessed: u64,
     pub modified: u64,

@@ -12,6 +12,7 @@ use super::tree::NodeId;
 use crate::base::fixed::Queue;
 use crate::base::time::{Clock, Instant};
 use crate::base::wall_clock::WallClock;
+use crate::workloads::containers::Transit;
 use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -36,7 +37,11 @@ pub struct World {
     random: Random,
     /// Bytes that the call that now waits has filled.
     random_filled: usize,
-    /// When the call that now waits has begun to.
+    /// While the program migrates.
+    pub transit: Option<Box<Transit>>,
+    /// Added to the node's time, so that the program's clock goes on after a migration.
+    pub(super) clock_offset_ns: u64,
+    /// When the call that now waits has begun to, by the program's clock.
     pub waits_since: Option<Instant>,
     /// Failures to write that there had been when a call began to wait for the disk.
     failures_before: Option<u64>,
@@ -87,6 +92,8 @@ impl World {
             exchange: Exchange::EMPTY,
             random: Random(start.seed),
             random_filled: 0,
+            transit: None,
+            clock_offset_ns: 0,
             waits_since: None,
             failures_before: None,
         };
@@ -119,6 +126,11 @@ impl World {
 
     pub fn now(&self) -> Instant {
         (self.clock)()
+    }
+
+    /// The program's monotonic clock.
+    pub fn monotonic(&self) -> Instant {
+        Instant::from_nanos(self.now().as_nanos().wrapping_add(self.clock_offset_ns))
     }
 
     /// Nanoseconds since 1970, or since the boot if nobody knows the time.

@@ -6,6 +6,7 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::net::IpAddr;
+use serde::{Deserialize, Serialize};
 
 /// The node frames messages itself, so these are passed on in neither direction.
 const FRAMING: [&str; 4] = [
@@ -23,7 +24,7 @@ const BAD_PATH: Problem = Problem {
 };
 
 /// How the client wants its response.
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Copy, Default, Serialize, Deserialize)]
 pub struct Delivery {
     pub keeps_alive: bool,
     pub omits_body: bool,

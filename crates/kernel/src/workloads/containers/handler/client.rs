@@ -10,6 +10,7 @@ use crate::net::http::{
 use crate::workloads::wasi::Connection;
 use alloc::string::String;
 use alloc::vec::Vec;
+use serde::{Deserialize, Serialize};
 
 const BODY_BYTES_MAX: usize = 1 << 20;
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -24,6 +25,7 @@ const BUSY: Problem = Problem {
     sentence: "too much data of other requests is waiting; try again",
 };
 
+#[derive(Serialize, Deserialize)]
 pub struct Client {
     /// Among the world's connections.
     pub place: usize,
@@ -32,9 +34,11 @@ pub struct Client {
     /// The head, the body or the response, as `stage` says.
     bytes: Vec<u8>,
     variables: Vec<String>,
+    #[serde(skip)]
     deadline: Instant,
 }
 
+#[derive(Serialize, Deserialize)]
 enum Stage {
     Head,
     /// So many bytes are missing.
@@ -56,6 +60,11 @@ impl Client {
             variables: Vec::new(),
             deadline: now + PATIENCE,
         }
+    }
+
+    /// It has come from another node, whose clock is not this one's.
+    pub fn renew_deadline(&mut self, now: Instant) {
+        self.deadline = now + PATIENCE;
     }
 
     pub fn buffered_bytes(&self) -> usize {

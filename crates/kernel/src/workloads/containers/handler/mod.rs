@@ -31,6 +31,8 @@ const TIMED_OUT: Problem = Problem {
     sentence: "the program did not answer in 10 s",
 };
 
+pub type Clients = VecDeque<Client>;
+
 pub struct Handler {
     /// `None` only while it is replaced.
     instance: Option<Box<dyn Running>>,
@@ -39,7 +41,9 @@ pub struct Handler {
     /// How many of the world's variables are the container's own.
     variables: usize,
     /// They take turns.
-    clients: VecDeque<Client>,
+    pub clients: Clients,
+    /// It is to migrate, and begins no further request.
+    pub is_held: bool,
     /// Whose request runs, and until when it may.
     current: Option<(Client, Instant)>,
     date: DateLine,
@@ -64,6 +68,7 @@ impl Handler {
             variables: world.environment.len(),
             instance: Some(instance),
             clients: VecDeque::new(),
+            is_held: false,
             current: None,
             date: DateLine::default(),
         }
@@ -80,8 +85,8 @@ impl Handler {
 
     /// Serves each client once, or until one has a request that can be started.
     fn serve(&mut self, now: Instant) {
+        let buffered = self.buffered_bytes();
         let world = present(&mut self.instance).world_mut();
-        let buffered: usize = self.clients.iter().map(Client::buffered_bytes).sum();
         for _ in 0..self.clients.len() {
             let Some(mut client) = self.clients.pop_front() else {
                 break;
@@ -168,6 +173,22 @@ impl Handler {
         Turn::Waits(deadlines.chain(until).min())
     }
 
+    pub fn buffered_bytes(&self) -> usize {
+        self.clients.iter().map(Client::buffered_bytes).sum()
+    }
+
+    pub const fn has_stopped(&self) -> bool {
+        self.is_held && self.current.is_none()
+    }
+
+    /// Goes on with the clients of a handler that has migrated here.
+    pub fn adopt(&mut self, now: Instant, clients: Clients) {
+        self.clients = clients;
+        self.clients
+            .iter_mut()
+            .for_each(|it| it.renew_deadline(now));
+    }
+
     pub fn world_mut(&mut self) -> &mut World {
         present(&mut self.instance).world_mut()
     }
@@ -181,6 +202,9 @@ impl Handler {
         self.accept(begun);
         let mut now = begun;
         loop {
+            if self.has_stopped() {
+                return Turn::Waits(None);
+            }
             self.serve(now);
             let Some((_, until)) = self.current else {
                 return self.waits(None);

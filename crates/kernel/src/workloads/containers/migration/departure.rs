@@ -1,0 +1,251 @@
+//! The source's side: copies memory while the program runs, then stops it.
+//!
+//! Invariant: before `Go`, any failure lets the program go on here; after it, nothing does.
+
+use super::pages::Scanner;
+use super::saved::SavedLinks;
+use super::transit::{Goal, Transit};
+use super::wire::{Message, UNEXPECTED, VERSION};
+use super::{ENDED, Figures, Outcome, SHORT_OF_MEMORY, Transfer};
+use crate::base::time::{Duration, Instant};
+use crate::net::network::Network;
+use crate::subsystem::Around;
+use crate::workloads::containers::container::{Container, State};
+use crate::workloads::containers::program::Trouble;
+use alloc::boxed::Box;
+
+/// After a pass with no more than these, the program is stopped.
+const FEW_PAGES: usize = 8;
+/// A program that changes its memory faster than it is copied is stopped after so many passes.
+const PASSES_MAX: u32 = 6;
+/// Without progress; longer than a handler's request may take.
+const PATIENCE: Duration = Duration::from_secs(12);
+/// The same while clients wait.
+const PATIENCE_STOPPED: Duration = Duration::from_secs(2);
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
+enum Stage {
+    #[default]
+    Offered,
+    Greeted,
+    Copying,
+    /// Waits until the destination has the pass.
+    Copied,
+    /// Until the program's next system call, or the end of a handler's request.
+    Stopping,
+    /// The last pass.
+    Stopped,
+    Sent,
+    HandedOver,
+}
+
+#[derive(Default)]
+pub struct Departure {
+    stage: Stage,
+    passes: u32,
+    /// Of the latest pass.
+    pages: usize,
+    /// The program has not stopped before that.
+    ran_at: Instant,
+    printed_bytes: u64,
+    links: SavedLinks,
+}
+
+impl Departure {
+    pub fn step(
+        &mut self,
+        transfer: &mut Transfer,
+        container: Option<&mut Container>,
+        around: &mut Around,
+    ) -> Result<(), Trouble> {
+        let now = around.now();
+        transfer.wire.accept(transfer.ticket.other_node, around)?;
+        let message = transfer.receive(around)?.map(|(message, _)| message);
+        match (
+            self.stage,
+            message,
+            container.filter(|it| it.state == State::Running),
+        ) {
+            (Stage::HandedOver, Some(Message::Running), _) => {
+                transfer.outcome = Some(Outcome::Left(Some(Figures {
+                    pause_ns: now.since(self.ran_at).as_nanos(),
+                    sent_bytes: transfer.wire.sent_bytes,
+                    connections: self.links.used.len(),
+                })));
+            }
+            // Removing it can wait until the pause is over, unless somebody might start it again.
+            (Stage::HandedOver, None, frozen) => transfer.must_remove = frozen.is_none(),
+            (_, _, None) => return Err(ENDED.into()),
+            (
+                Stage::Offered,
+                Some(Message::Hello {
+                    version: VERSION,
+                    migration,
+                }),
+                Some(container),
+            ) if migration == transfer.ticket.number => {
+                self.on_hello(transfer, container, around)?
+            }
+            (Stage::Sent, Some(Message::Complete), Some(container)) => {
+                transfer.wire.send(&Message::Go, &[]);
+                container
+                    .links
+                    .reset_all(around.get_mut::<Network>().tcp_mut());
+                transfer.move_address(container, around);
+                self.stage = Stage::HandedOver;
+            }
+            (_, Some(_), _) => return Err(UNEXPECTED.into()),
+            (_, None, Some(container)) => while self.maybe_advance(transfer, container, around)? {},
+        }
+        let waited = now.since(transfer.progress_at);
+        match self.stage {
+            Stage::Offered => Ok(()),
+            stage if stage >= Stage::Stopped && waited > PATIENCE_STOPPED => {
+                Err("the destination does not answer".into())
+            }
+            _ if waited > PATIENCE => Err("the program has made no system call for 12 s".into()),
+            _ => Ok(()),
+        }
+    }
+
+    fn on_hello(
+        &mut self,
+        transfer: &mut Transfer,
+        container: &Container,
+        around: &Around,
+    ) -> Result<(), Trouble> {
+        if around.spare_bytes() <= 2 * Scanner::bytes_for(container.reserved_bytes) {
+            return Err(SHORT_OF_MEMORY.into());
+        }
+        self.send_output(transfer, container);
+        self.stage = Stage::Greeted;
+        Ok(())
+    }
+
+    fn send_output(&mut self, transfer: &mut Transfer, container: &Container) {
+        let bytes = container.printed.after(&mut self.printed_bytes, usize::MAX);
+        transfer.wire.send(&Message::Output, &bytes);
+    }
+
+    /// Goes to the next stage if it can.
+    fn maybe_advance(
+        &mut self,
+        transfer: &mut Transfer,
+        container: &mut Container,
+        around: &mut Around,
+    ) -> Result<bool, Trouble> {
+        let now = around.now();
+        // A probe's connection would break.
+        let is_probed =
+            !container.links.pipes.is_empty() && now.since(transfer.progress_at) < PATIENCE_STOPPED;
+        let Some(instance) = container.instance() else {
+            return Ok(false);
+        };
+        let is_handler = instance.handler().is_some();
+        let transit = &mut instance.world_mut().transit;
+        self.stage = match self.stage {
+            Stage::Greeted if is_handler => Stage::Copied,
+            Stage::Greeted if transit.is_none() => {
+                let scanner = Scanner::new(u64::from_le_bytes(around.seed()));
+                *transit = Some(Box::new(Transit::leaving(scanner)));
+                Stage::Copying
+            }
+            Stage::Copied if is_probed || !transfer.wire.is_delivered(around) => return Ok(false),
+            Stage::Copied if self.pages > FEW_PAGES && self.passes < PASSES_MAX => {
+                self.pages = 0;
+                Stage::Copying
+            }
+            Stage::Copied => {
+                if let Some(transit) = transit {
+                    (transit.goal, transit.wants_batch) = (Goal::Stop, true);
+                } else if let Some(handler) = instance.handler() {
+                    handler.is_held = true;
+                }
+                transfer.suspend_probes(container);
+                container.hurry(now);
+                (self.ran_at, transfer.progress_at) = (now, now);
+                Stage::Stopping
+            }
+            Stage::Stopping => {
+                let is_saved = transit.as_ref().is_some_and(|it| it.call.is_some());
+                if !is_saved && !instance.handler().is_some_and(|it| it.has_stopped()) {
+                    self.ran_at = now;
+                    return Ok(false);
+                }
+                transfer.progress_at = now;
+                Stage::Stopped
+            }
+            Stage::Copying | Stage::Stopped => {
+                if !is_handler && !self.maybe_end_pass(transfer, container, around)? {
+                    return Ok(false);
+                }
+                self.on_pass(transfer, container, around)?
+            }
+            _ => return Ok(false),
+        };
+        Ok(true)
+    }
+
+    /// Sends what the engine has found, and asks it for more.
+    fn maybe_end_pass(
+        &mut self,
+        transfer: &mut Transfer,
+        container: &mut Container,
+        around: &mut Around,
+    ) -> Result<bool, Trouble> {
+        let instance = container.instance().ok_or(ENDED)?;
+        let transit = instance.world_mut().transit.as_mut().ok_or(ENDED)?;
+        if let Some(mut batch) = transit.batch.take() {
+            let (bytes, ends_pass) = (core::mem::take(&mut batch.bytes), batch.ends_pass);
+            self.pages += batch.numbers.len();
+            transfer.wire.send(&Message::Pages(batch), &bytes);
+            if ends_pass {
+                return Ok(true);
+            }
+        }
+        transfer.flush(around);
+        if transfer.wire.is_flushed() && !core::mem::replace(&mut transit.wants_batch, true) {
+            container.hurry(around.now());
+        }
+        Ok(false)
+    }
+
+    fn on_pass(
+        &mut self,
+        transfer: &mut Transfer,
+        container: &mut Container,
+        around: &mut Around,
+    ) -> Result<Stage, Trouble> {
+        self.passes += 1;
+        if self.stage == Stage::Copying {
+            return Ok(Stage::Copied);
+        }
+        let is_ready = transfer.probes.as_ref().is_some_and(|it| it.is_ready());
+        let (bytes, links) = container.save(is_ready, around)?;
+        self.send_output(transfer, container);
+        transfer.wire.send(&Message::State, &bytes);
+        self.links = links;
+        Ok(Stage::Sent)
+    }
+
+    pub fn on_failure(
+        &self,
+        why: Trouble,
+        transfer: &mut Transfer,
+        container: Option<&mut Container>,
+        around: &mut Around,
+    ) -> Outcome {
+        if self.stage == Stage::HandedOver {
+            return Outcome::Left(None);
+        }
+        if let Some(container) = container {
+            let now = around.now();
+            container
+                .links
+                .restore(now, &self.links, around.get_mut::<Network>().tcp_mut());
+            transfer.resume_probes(container);
+            container.thaw(now);
+        }
+        Outcome::Kept(why)
+    }
+}

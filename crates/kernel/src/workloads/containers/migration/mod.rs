@@ -1,0 +1,240 @@
+//! Live migration: a running container goes to another node.
+//!
+//! The scheduler tells both nodes to, and learns from each whether it has the container in the end.
+//!
+//! Limits: a node takes part in one migration at a time.
+//! Invariant: at most one of the two ever runs the program again (`departure`, `arrival`).
+
+mod arrival;
+mod departure;
+pub(super) mod interpreted;
+#[cfg(target_os = "none")]
+pub(super) mod native;
+mod pages;
+mod saved;
+pub(super) mod transit;
+mod wire;
+
+use self::arrival::Arrival;
+use self::departure::Departure;
+use self::wire::{Message, Wire};
+use super::Containers;
+use super::container::{Body, Container};
+use super::printed::Printed;
+use super::probe::Probes;
+use super::program::Trouble;
+use crate::base::membership::is_on_cluster_network;
+use crate::base::time::Instant;
+use crate::cluster::Cluster;
+use crate::net::network::Network;
+use crate::subsystem::Around;
+use alloc::boxed::Box;
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::net::IpAddr;
+use serde::{Deserialize, Serialize};
+
+const ENDED: &str = "the container has stopped";
+const SHORT_OF_MEMORY: &str = "its node is short of memory";
+
+/// What the scheduler tells a node about a migration.
+pub struct Ticket {
+    pub number: u32,
+    pub container: String,
+    pub is_source: bool,
+    pub other_node: u8,
+    /// The address of the node that is to get the container.
+    pub destination: IpAddr,
+}
+
+/// A node's last word on a migration.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Outcome {
+    /// The source has not handed the container over, and why.
+    Kept(String),
+    /// The source does not have it any more; with figures if it has heard that it runs again.
+    Left(Option<Figures>),
+    /// The destination runs it, without so many of its connections.
+    Arrived { broken: usize },
+    /// The destination has not run it, and why.
+    Missed(String),
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Figures {
+    /// From before its last slice at the source until that node hears that it runs again.
+    pub pause_ns: u64,
+    pub sent_bytes: u64,
+    pub connections: usize,
+}
+
+pub struct Migration {
+    side: Side,
+    transfer: Transfer,
+}
+
+enum Side {
+    Source(Departure),
+    Destination(Arrival),
+}
+
+/// What both sides have.
+struct Transfer {
+    ticket: Ticket,
+    wire: Wire,
+    progress_at: Instant,
+    /// The container's, while it cannot answer them.
+    probes: Option<Probes>,
+    /// The output that has come from the source.
+    printed: Printed,
+    failure: Option<Trouble>,
+    outcome: Option<Outcome>,
+    must_remove: bool,
+}
+
+impl Containers {
+    /// At the destination, the container must have been added in this tick.
+    pub fn begin_migration(&mut self, now: Instant, ticket: Ticket) {
+        let side = match ticket.is_source {
+            true => Side::Source(Departure::default()),
+            false => Side::Destination(Arrival::Starting),
+        };
+        let transfer = Transfer {
+            ticket,
+            wire: Wire::default(),
+            progress_at: now,
+            probes: None,
+            printed: Printed::default(),
+            failure: None,
+            outcome: None,
+            must_remove: false,
+        };
+        self.migration = Some(Box::new(Migration { side, transfer }));
+    }
+
+    /// The outcome says whether that was in time.
+    pub fn cancel_migration(&mut self, why: String) {
+        if let Some(migration) = &mut self.migration {
+            migration.transfer.failure.get_or_insert(why);
+        }
+    }
+
+    pub fn take_migration_outcome(&mut self) -> Option<Outcome> {
+        let over = self
+            .migration
+            .take_if(|it| it.transfer.outcome.is_some() && !it.transfer.must_remove);
+        over?.transfer.outcome
+    }
+
+    /// After programs were started, and before they get a slice.
+    pub(super) fn migrate(&mut self, around: &mut Around) {
+        let Some(mut migration) = self.migration.take() else {
+            return;
+        };
+        if migration.transfer.outcome.is_none() {
+            let container = self.find(&migration.transfer.ticket.container).ok();
+            migration.step(container, around);
+        }
+        let Transfer {
+            ticket,
+            must_remove,
+            ..
+        } = &mut migration.transfer;
+        *must_remove = *must_remove
+            && self.scheduled(&ticket.container).is_some()
+            && !self.maybe_unschedule(around.now(), &ticket.container);
+        self.migration = Some(migration);
+    }
+}
+
+impl Container {
+    /// Can it be saved?
+    pub fn can_migrate(&self) -> bool {
+        let is_prepared = self
+            .program
+            .as_ref()
+            .is_some_and(|it| it.exports(transit::STATE));
+        self.volumes.is_empty() && (self.settings.is_handler || is_prepared)
+    }
+
+    /// Its own address, if `to` has a route back to it. A connection from there can migrate.
+    pub(super) fn floating_source(&self, to: IpAddr, around: &Around) -> Option<IpAddr> {
+        let network = around.get::<Network>();
+        let is_node = network.is_own(to)
+            || around
+                .get::<Cluster>()
+                .peers()
+                .any(|it| it.address.address == to);
+        let has_route = network.is_floating(to) || (is_node && is_on_cluster_network(to));
+        self.address.filter(|own| has_route && network.is_own(*own))
+    }
+}
+
+impl Migration {
+    fn step(&mut self, mut container: Option<&mut Container>, around: &mut Around) {
+        let Self { side, transfer } = self;
+        if transfer.failure.is_none() {
+            let container = container.as_deref_mut();
+            let stepped = match side {
+                Side::Source(it) => it.step(transfer, container, around),
+                Side::Destination(it) => it.step(transfer, container, around),
+            };
+            transfer.failure = stepped.err();
+        }
+        let is_away = container
+            .as_ref()
+            .is_some_and(|it| matches!(it.body, Body::Away(_)));
+        if let Some(why) = transfer.failure.take_if(|_| !is_away) {
+            transfer.wire.send(&Message::Failed(why.clone()), &[]);
+            let outcome = match side {
+                Side::Source(it) => it.on_failure(why, transfer, container, around),
+                Side::Destination(it) => it.on_failure(why),
+            };
+            transfer.outcome = Some(outcome);
+            around.with(Network::release_held);
+        }
+        transfer.must_remove |= matches!(
+            transfer.outcome,
+            Some(Outcome::Left(_) | Outcome::Missed(_))
+        );
+        match transfer.outcome {
+            None => transfer.flush(around),
+            Some(_) => transfer.wire.close(around),
+        }
+    }
+}
+
+impl Transfer {
+    fn flush(&mut self, around: &mut Around) {
+        if self.wire.flush(around) {
+            self.progress_at = around.now();
+        }
+    }
+
+    fn receive(&mut self, around: &mut Around) -> Result<Option<(Message, Vec<u8>)>, Trouble> {
+        Ok(self
+            .wire
+            .receive(around)?
+            .inspect(|_| self.progress_at = around.now()))
+    }
+
+    fn suspend_probes(&mut self, container: &mut Container) {
+        container.probes.cancel();
+        self.probes = Some(core::mem::take(&mut container.probes));
+    }
+
+    fn resume_probes(&mut self, container: &mut Container) {
+        if let Some(probes) = self.probes.take() {
+            container.probes = probes;
+        }
+    }
+
+    /// The other nodes learn it from the next plan.
+    fn move_address(&self, container: &Container, around: &mut Around) {
+        let route = container.address.map(|it| (it, self.ticket.destination));
+        around
+            .get_mut::<Network>()
+            .route_floating(|routes| routes.extend(route));
+        around.with(Network::release_held);
+    }
+}

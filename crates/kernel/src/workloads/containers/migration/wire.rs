@@ -1,0 +1,161 @@
+//! What two nodes say to each other while a container migrates.
+
+use super::pages::Batch;
+use crate::cluster::Cluster;
+use crate::cluster::bulk::{Bulk, BulkId, BulkService};
+use crate::subsystem::Around;
+use crate::workloads::containers::program::Trouble;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+/// Change it with any type that is saved.
+pub const VERSION: u32 = 1;
+/// Before each message.
+const LENGTH_BYTES: usize = 4;
+/// A container's state is in memory several times while it is encoded or decoded.
+pub const COPIES: usize = 4;
+pub const UNEXPECTED: &str =
+    "the other node has sent an unexpected message; do both run the same version of RayOS?";
+
+/// In the order in which they are sent.
+#[derive(Serialize, Deserialize)]
+pub enum Message {
+    /// The destination has an instance ready for that migration.
+    Hello {
+        version: u32,
+        migration: u32,
+    },
+    /// What the program has printed follows.
+    Output,
+    Pages(Batch),
+    /// All but the memory follows.
+    State,
+    /// The destination has everything.
+    Complete,
+    /// The source will never run the container again.
+    Go,
+    Running,
+    Failed(String),
+}
+
+#[derive(Default)]
+pub struct Wire {
+    pub stream: Option<BulkId>,
+    pub sent_bytes: u64,
+    /// With how much of it is written, or read.
+    outgoing: (Vec<u8>, usize),
+    incoming: (Vec<u8>, usize),
+}
+
+pub fn bulk(around: &mut Around) -> Result<&mut Bulk, Trouble> {
+    Ok(around
+        .get_mut::<Cluster>()
+        .bulk()
+        .ok_or("this machine is not in a cluster")?)
+}
+
+pub fn encode(value: &impl Serialize) -> Vec<u8> {
+    // Writing to a vector does not fail.
+    postcard::to_allocvec(value).unwrap_or_default()
+}
+
+/// The value, and what follows it.
+pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, &[u8]), Trouble> {
+    Ok(postcard::take_from_bytes(bytes).map_err(|_| UNEXPECTED)?)
+}
+
+impl Wire {
+    /// Takes the first stream that this node opens.
+    pub fn accept(&mut self, node: u8, around: &mut Around) -> Result<(), Trouble> {
+        let bulk = bulk(around)?;
+        while self.stream.is_none()
+            && let Some(id) = bulk.accept(BulkService::Containers)
+        {
+            match id.node == node {
+                true => self.stream = Some(id),
+                false => bulk.close(id),
+            }
+        }
+        Ok(())
+    }
+
+    pub fn send(&mut self, message: &Message, payload: &[u8]) {
+        let head = encode(message);
+        let length = ((head.len() + payload.len()) as u32).to_le_bytes();
+        for part in [&length[..], &head, payload] {
+            self.outgoing.0.extend_from_slice(part);
+        }
+    }
+
+    /// Says whether the stream has taken anything. Its errors show in `receive`, after the other node's last words.
+    pub fn flush(&mut self, around: &mut Around) -> bool {
+        let (bytes, written) = &mut self.outgoing;
+        let stream = self.stream.zip(bulk(around).ok());
+        let count = stream
+            .and_then(|(id, bulk)| bulk.write(id, &bytes[*written..]).ok())
+            .unwrap_or(0);
+        *written += count;
+        self.sent_bytes += count as u64;
+        if *written == bytes.len() {
+            self.outgoing = Default::default();
+        }
+        count > 0
+    }
+
+    pub const fn is_flushed(&self) -> bool {
+        self.outgoing.0.is_empty()
+    }
+
+    /// Has the other node got all that was sent?
+    pub fn is_delivered(&self, around: &mut Around) -> bool {
+        let stream = self.stream.zip(bulk(around).ok());
+        self.is_flushed() && stream.is_some_and(|(id, bulk)| bulk.unconfirmed(id) == 0)
+    }
+
+    /// The next message with its payload.
+    pub fn receive(&mut self, around: &mut Around) -> Result<Option<(Message, Vec<u8>)>, Trouble> {
+        if !self.fill(LENGTH_BYTES, around)? {
+            return Ok(None);
+        }
+        let length = self
+            .incoming
+            .0
+            .first_chunk()
+            .copied()
+            .map_or(0, u32::from_le_bytes);
+        if !self.fill(LENGTH_BYTES + length as usize, around)? {
+            return Ok(None);
+        }
+        match decode(&core::mem::take(&mut self.incoming).0[LENGTH_BYTES..])? {
+            (Message::Failed(why), _) => Err(why),
+            (message, payload) => Ok(Some((message, payload.into()))),
+        }
+    }
+
+    /// Says whether so much of the next message is here.
+    fn fill(&mut self, wanted: usize, around: &mut Around) -> Result<bool, Trouble> {
+        let (bytes, read) = &mut self.incoming;
+        if bytes.len() < wanted {
+            // Short messages decide who runs the container, and must not be refused.
+            if wanted > 1024 && COPIES * wanted > around.spare_bytes() {
+                return Err("the destination is short of memory".into());
+            }
+            bytes.resize(wanted, 0);
+        }
+        if let Some(id) = self.stream.filter(|_| *read < wanted) {
+            *read += bulk(around)?
+                .read(id, &mut bytes[*read..])
+                .map_err(|it| it.to_string())?;
+        }
+        Ok(*read >= wanted)
+    }
+
+    pub fn close(&mut self, around: &mut Around) {
+        self.flush(around);
+        if let Some((id, bulk)) = self.stream.take().zip(bulk(around).ok()) {
+            bulk.close(id);
+        }
+    }
+}

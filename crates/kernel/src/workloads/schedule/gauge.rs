@@ -1,0 +1,84 @@
+//! Measures what this node has, and what its containers use.
+
+use super::state::Resources;
+use crate::base::time::{Duration, Instant};
+use crate::storage::Storage;
+use crate::subsystem::Around;
+use crate::workloads::containers::Containers;
+use crate::workloads::name::Name;
+use alloc::vec::Vec;
+
+const EVERY: Duration = Duration::from_secs(2);
+/// Use is rounded down to these, so that noise neither decides a placement nor causes a new plan.
+const CPU_STEP_PERCENT: u64 = 5;
+const NETWORK_STEP_BYTES: u64 = 64 << 10;
+
+#[derive(Default)]
+pub struct Gauge {
+    pub load: Resources,
+    hardware: Resources,
+    measured_at: Option<Instant>,
+    /// Nanoseconds of CPU time and bytes of traffic of each container, at that time.
+    totals: Vec<(Name, [u64; 2])>,
+}
+
+impl Gauge {
+    pub fn step(&mut self, around: &Around) {
+        let now = around.now();
+        if self.measured_at.is_some_and(|at| now < at + EVERY) {
+            return;
+        }
+        let containers = around.get::<Containers>();
+        let totals = containers.listed().map(|it| {
+            (
+                it.settings.name.clone(),
+                [it.busy.as_nanos(), it.links.meter.bytes],
+            )
+        });
+        let before = core::mem::replace(&mut self.totals, totals.collect());
+        let span = now.since(self.measured_at.replace(now).unwrap_or_default());
+        let [busy_ns, bytes] = [0, 1].map(|index| {
+            let grown = self.totals.iter().map(|(name, total)| {
+                let known = before.iter().find(|(other, _)| other == name);
+                total[index].saturating_sub(known.map_or(0, |(_, it)| it[index]))
+            });
+            grown.sum::<u64>() / span.as_millis().max(1) * 1000
+        });
+        self.load = Resources {
+            cpu_percent: busy_ns / 10_000_000 / CPU_STEP_PERCENT * CPU_STEP_PERCENT,
+            memory_bytes: containers.listed().map(|it| it.memory_bytes as u64).sum(),
+            network_bytes_per_s: bytes - bytes % NETWORK_STEP_BYTES,
+            ..Resources::NONE
+        };
+        self.hardware = hardware(around);
+    }
+
+    pub fn capacity(&self, around: &Around) -> Resources {
+        let is_compiled = around.boot().config.compiler.is_some();
+        let (containers, memory_bytes) = around.get::<Containers>().room_to_schedule(is_compiled);
+        Resources {
+            memory_bytes: memory_bytes as u64,
+            containers: containers as u64,
+            ..self.hardware
+        }
+    }
+}
+
+fn hardware(around: &Around) -> Resources {
+    // Programs leave the first core to the control loop, unless it is the only one.
+    let cores = around.cpu().cores.len().max(2) - 1;
+    let devices = around.devices();
+    let gpus = devices
+        .devices
+        .iter()
+        .filter(|it| it.what.contains("display") && it.state != "gone");
+    let link = around.boot().config.cluster.link_mbit_per_s;
+    let files = around.get::<Storage>().files.measured();
+    Resources {
+        cpu_percent: 100 * cores as u64,
+        gpus: gpus.count() as u64,
+        network_bytes_per_s: link.map_or(u64::MAX, |it| u64::from(it) * 125_000),
+        disk_bytes: files.and_then(|it| it.free_bytes()).unwrap_or(0),
+        ..Resources::NONE
+    }
+}

@@ -1,0 +1,98 @@
+//! Does this node's part of the plan's migrations, one after the other.
+//!
+//! The source begins, and the destination follows when it sees that in the source's report.
+//! Invariant: once a migration has an outcome here, this node does nothing more for it.
+
+use super::state::{Migration, NodeNumber, Outcome, Replica, State};
+use alloc::collections::BTreeMap;
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+/// What carries a workload to another node.
+pub trait Mover {
+    fn has(&self, replica: &Replica) -> bool;
+    /// Says whether it has begun; else it is asked again.
+    fn maybe_begin(&mut self, replica: &Replica, migration: Migration) -> Result<bool, String>;
+    fn cancel(&mut self, why: String);
+    fn take_outcome(&mut self) -> Option<Outcome>;
+}
+
+#[derive(Default)]
+pub struct Migrator {
+    /// As in the node's report.
+    pub known: BTreeMap<u32, Option<Outcome>>,
+}
+
+impl Migrator {
+    /// Without a lease, the plan may be outdated, and nothing begins.
+    pub fn step(
+        &mut self,
+        node: NodeNumber,
+        state: &State,
+        has_lease: bool,
+        mover: &mut dyn Mover,
+    ) {
+        let own = state
+            .plan
+            .replicas
+            .iter()
+            .filter(|it| it.is_on(node) && !it.is_leaving());
+        let mut own: Vec<_> = own.filter_map(|it| Some((it, it.migration?))).collect();
+        own.sort_by_key(|(_, it)| it.number);
+        self.known.retain(|number, outcome| {
+            let planned = own.iter().find(|(_, it)| it.number == *number);
+            if outcome.is_none() {
+                let why = planned.map_or_else(
+                    || Some("it was called off".into()),
+                    |(replica, it)| dead_end(node, state, replica, *it),
+                );
+                why.into_iter().for_each(|why| mover.cancel(why));
+                *outcome = mover.take_outcome();
+            }
+            planned.is_some() || outcome.is_none()
+        });
+        own.retain(|(_, it)| has_lease && !self.known.contains_key(&it.number));
+        let mut is_free = self.known.values().all(Option::is_some);
+        for (replica, migration) in own {
+            let is_source = replica.node == node;
+            let source = state.reports.get(&replica.node);
+            let is_due =
+                is_source || source.is_some_and(|it| it.migrations.contains_key(&migration.number));
+            let begun = match dead_end(node, state, replica, migration) {
+                Some(why) => Err(why),
+                None if core::mem::take(&mut is_free) && is_due => {
+                    mover.maybe_begin(replica, migration)
+                }
+                None => Ok(false),
+            };
+            let outcome = match begun {
+                Ok(false) => continue,
+                Ok(true) => None,
+                Err(why) if !is_source => Some(Outcome::Missed(why)),
+                Err(why) if mover.has(replica) => Some(Outcome::Kept(why)),
+                // This node may have handed it over before a reboot.
+                Err(_) => Some(Outcome::Left(None)),
+            };
+            self.known.insert(migration.number, outcome);
+        }
+    }
+}
+
+/// Why the other node will not go on with it.
+fn dead_end(
+    node: NodeNumber,
+    state: &State,
+    replica: &Replica,
+    migration: Migration,
+) -> Option<String> {
+    let other = replica.nodes().find(|it| *it != node)?;
+    match state.outcome(other, migration) {
+        Some(Outcome::Kept(why) | Outcome::Missed(why)) => Some(why.clone()),
+        Some(_) => Some("it was lost on the way".into()),
+        None => state
+            .gone
+            .contains(&other)
+            .then(|| format!("node {other} is gone")),
+    }
+}
