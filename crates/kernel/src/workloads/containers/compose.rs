@@ -135,16 +135,16 @@ pub fn parse(text: &str) -> Result<Vec<(Settings, Needs)>, String> {
             ));
         };
         let needs = core::mem::take(&mut rest[next].needs);
-        let (settings, deploy) = rest.remove(next).settings()?;
-        if !deploy.is_empty() {
-            return Err(format!(
-                "service {}: deploy needs the cluster; use schedule apply",
-                settings.name
-            ));
-        }
+        let (settings, _) = rest.remove(next).settings()?;
         sorted.push((settings, needs));
     }
     Ok(sorted)
+}
+
+/// Does a service have a section `deploy`, which only the cluster can follow?
+pub fn is_for_cluster(text: &str) -> bool {
+    let mut services = read(text).into_iter().flatten();
+    services.any(|it| it.settings().is_ok_and(|(_, deploy)| !deploy.is_empty()))
 }
 
 /// The services for a cluster, in their order.

@@ -374,7 +374,7 @@ impl Subsystem for Containers {
         self.release_tenants(around);
         self.take_slices(around.now());
         self.keep_volumes(around);
-        if self.all.is_empty() {
+        if self.all.is_empty() && self.migration.is_none() {
             return;
         }
         self.probe(around.now());
@@ -382,6 +382,7 @@ impl Subsystem for Containers {
         self.dial(around);
         self.load(around);
         self.start_programs(around);
+        self.migrate(around);
         self.start_slices(around);
         self.tell(around);
         self.collect_probes();

@@ -10,6 +10,7 @@ use crate::net::http::{
 use crate::workloads::wasi::Connection;
 use alloc::string::String;
 use alloc::vec::Vec;
+use serde::{Deserialize, Serialize};
 
 const PATIENCE: Duration = Duration::from_secs(10);
 const CONTINUE: &[u8] = b"HTTP/1.1 100 Continue\r\n\r\n";
@@ -23,6 +24,7 @@ const BUSY: Problem = Problem {
     sentence: "too much data of other requests is waiting; try again",
 };
 
+#[derive(Serialize, Deserialize)]
 pub struct Client {
     /// Among the world's connections.
     pub place: usize,
@@ -31,10 +33,12 @@ pub struct Client {
     /// The head, the body or the response, as `stage` says.
     bytes: Vec<u8>,
     variables: Vec<String>,
+    #[serde(skip)]
     deadline: Instant,
     body_bytes_max: usize,
 }
 
+#[derive(Serialize, Deserialize)]
 enum Stage {
     Head,
     /// So many bytes are missing.
@@ -57,6 +61,11 @@ impl Client {
             deadline: now + PATIENCE,
             body_bytes_max,
         }
+    }
+
+    /// It has come from another node, whose clock is not this one's.
+    pub fn renew_deadline(&mut self, now: Instant) {
+        self.deadline = now + PATIENCE;
     }
 
     pub fn buffered_bytes(&self) -> usize {
