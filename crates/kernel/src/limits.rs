@@ -135,7 +135,7 @@ limits! {
     LOAD_OPERATIONS_A_STEP = 32;
 
     /// Firewall rules.
-    FIREWALL_RULES_MAX = 256;
+    FIREWALL_RULES_MAX = 2048;
     /// Flows that the firewall follows; a machine has one for each 32 KiB of its memory, and 1024 at least.
     FLOWS_MAX = 32 * 1024;
     /// Flows that one tenant begins, so that it leaves room for others.

@@ -35,7 +35,7 @@ pub use flow_table::{FlowCounts, FlowTable};
 pub use policy::Offer;
 pub use rule::{PortRange, Prefix, Rule, Side, Verdict, protocol_name};
 pub use rules::{Entry, Hits, PathCounts};
-pub use tuple::Tuple;
+pub use tuple::{Hash, Tuple};
 pub use word_error::WordError;
 
 use super::packet::{Direction, PacketFacts, protocol};
@@ -98,7 +98,7 @@ impl Counts {
 }
 
 impl Firewall {
-    /// Takes all the memory that it will ever use. The seed must be secret.
+    /// Takes the memory for its flows; rules take theirs when they are added. The seed must be secret.
     pub fn new(seed: u64, memory_bytes: u64) -> Self {
         Self {
             rules: Rules::new(seed),
@@ -138,6 +138,19 @@ impl Firewall {
             self.rules.count(place, now, facts.bytes);
         }
         verdict
+    }
+
+    /// May a flow between others be forwarded? Only a rule forbids it.
+    pub fn forwards(&mut self, now: Instant, tuple: &Tuple, bytes: usize) -> bool {
+        self.rules.find(tuple).is_none_or(|place| {
+            self.rules.count(place, now, bytes);
+            self.rules()[place].rule.verdict == Verdict::Allow
+        })
+    }
+
+    /// Changes when the rules do.
+    pub const fn version(&self) -> u64 {
+        self.rules.version
     }
 
     /// What `check` would say, without counting or remembering anything.

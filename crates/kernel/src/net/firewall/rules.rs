@@ -7,7 +7,7 @@
 //! Invariant: a host is on the deny list only if no earlier rule matches a packet from it.
 
 use super::rule::{Rule, Verdict};
-use super::search::Search;
+use super::search::{BLOCK_RULES, Search};
 use super::table::Table;
 use super::tuple::{Hash, Tuple};
 use crate::base::fixed::Full;
@@ -19,7 +19,11 @@ use core::net::IpAddr;
 
 pub struct Rules {
     entries: Vec<Entry>,
-    search: Search,
+    /// One for each block of rules.
+    searches: Vec<Search>,
+    /// Counts the changes of the list.
+    pub version: u64,
+    /// Of the first block only: it has no room for more.
     denied_hosts: Table<Host, u16>,
     /// The deciding rule, or `None` where none matches the tuple.
     verdicts: Table<Tuple, Option<u16>>,
@@ -70,8 +74,9 @@ struct Host {
 impl Rules {
     pub fn new(seed: u64) -> Self {
         Self {
-            entries: Vec::with_capacity(FIREWALL_RULES_MAX),
-            search: Search::new(),
+            entries: Vec::new(),
+            searches: Vec::new(),
+            version: 0,
             denied_hosts: Table::new(),
             verdicts: Table::new(),
             seed: Hash::new(seed),
@@ -127,11 +132,16 @@ impl Rules {
     }
 
     pub fn find_among(&self, tuple: &Tuple, counts: fn(&Rule) -> bool) -> Option<usize> {
-        let mut candidates = self.search.candidates(tuple);
-        candidates.find(|place| {
-            let rule = &self.entries[*place].rule;
-            rule.matches(tuple) && counts(rule)
-        })
+        self.searches
+            .iter()
+            .enumerate()
+            .find_map(|(block, search)| {
+                let mut places = search.candidates(tuple).map(|it| block * BLOCK_RULES + it);
+                places.find(|place| {
+                    let rule = &self.entries[*place].rule;
+                    rule.matches(tuple) && counts(rule)
+                })
+            })
     }
 
     /// Adds a rule before the one at `place`, or at the end; says where it stands.
@@ -143,13 +153,13 @@ impl Rules {
         let place = place.unwrap_or(end).min(end);
         let hits = Hits::default();
         self.entries.insert(place, Entry { rule, hits });
-        self.learn();
+        self.learn(place);
         Ok(place)
     }
 
     pub fn remove(&mut self, place: usize) -> Option<Entry> {
         let entry = (place < self.entries.len()).then(|| self.entries.remove(place))?;
-        self.learn();
+        self.learn(place);
         Some(entry)
     }
 
@@ -174,12 +184,25 @@ impl Rules {
         self.seed.address(host.source).word(host.direction as u64)
     }
 
-    fn learn(&mut self) {
+    /// The rules from `changed` on are new or have moved.
+    fn learn(&mut self, changed: usize) {
+        self.version += 1;
         self.verdicts.clear();
-        self.search
-            .rebuild(self.entries.iter().map(|entry| &entry.rule));
+        let blocks = self.entries.chunks(BLOCK_RULES);
+        self.searches.resize_with(blocks.len(), Search::new);
+        for (search, block) in self
+            .searches
+            .iter_mut()
+            .zip(blocks)
+            .skip(changed / BLOCK_RULES)
+        {
+            search.rebuild(block.iter().map(|entry| &entry.rule));
+        }
+        if changed >= BLOCK_RULES {
+            return;
+        }
         self.denied_hosts.clear();
-        for place in 0..self.entries.len() {
+        for place in 0..self.entries.len().min(BLOCK_RULES) {
             let rule = self.entries[place].rule;
             for direction in [Direction::In, Direction::Out] {
                 if let Some(source) = denied_host(&rule, direction)

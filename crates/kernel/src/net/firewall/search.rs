@@ -9,11 +9,12 @@
 
 use super::rule::{PortRange, Prefix, Rule};
 use super::tuple::{Tuple, bits};
-use crate::limits::FIREWALL_RULES_MAX;
 use crate::net::packet::Direction;
 use alloc::vec::Vec;
 use core::net::IpAddr;
 
+/// Rules of one search. Its memory grows with their square, so a long list has several.
+pub const BLOCK_RULES: usize = 256;
 /// Interfaces are told apart by their number's lowest bits.
 const INTERFACES: usize = 16;
 /// So are tenants.
@@ -22,7 +23,7 @@ const PROTOCOLS: usize = 256;
 
 /// Rules by their place, a bit each.
 #[derive(Clone, Copy)]
-struct Set([u64; FIREWALL_RULES_MAX / 64]);
+struct Set([u64; BLOCK_RULES / 64]);
 
 pub struct Search {
     directions: [Set; 2],
@@ -136,7 +137,7 @@ fn fill(sets: &mut [Set], values: impl Iterator<Item = Option<usize>>) {
 
 impl<T: Copy + Ord + Default + Successor> Ranges<T> {
     /// Every rule has two bounds at most, and the least value is one more.
-    const RUNS_MAX: usize = 2 * FIREWALL_RULES_MAX + 1;
+    const RUNS_MAX: usize = 2 * BLOCK_RULES + 1;
 
     fn new() -> Self {
         let mut ranges = Self {
@@ -192,7 +193,7 @@ impl Successor for u128 {
 }
 
 impl Set {
-    const EMPTY: Self = Self([0; FIREWALL_RULES_MAX / 64]);
+    const EMPTY: Self = Self([0; BLOCK_RULES / 64]);
 
     fn add(&mut self, place: usize) {
         self.0[place / 64] |= 1 << (place % 64);

@@ -4,11 +4,10 @@
 //! the hash says where to look, never what is there.
 
 use super::tuple::Hash;
-use crate::limits::FIREWALL_RULES_MAX;
 use alloc::vec::Vec;
 
 const BUCKETS: usize = 64;
-const SLOTS: usize = FIREWALL_RULES_MAX / BUCKETS;
+const SLOTS: usize = 4;
 
 pub struct Table<K, V> {
     /// `BUCKETS` times `SLOTS`; in a bucket, what was asked for more often stands in front.

@@ -50,6 +50,7 @@ impl Hash {
     }
 
     /// A folded multiplication: every bit of `word` reaches the upper and lower half.
+    #[inline]
     pub const fn word(self, word: u64) -> Self {
         let product = (self.0 ^ word) as u128 * 0xa076_1d64_78bd_642f_u128;
         Self((product >> 64) as u64 ^ product as u64)
@@ -73,6 +74,7 @@ impl Hash {
     }
 
     /// A place in a table of `size`.
+    #[inline]
     pub const fn place(self, size: usize) -> usize {
         (self.0 % size as u64) as usize
     }

@@ -1,4 +1,4 @@
-//! A workload for measuring: packets of a busy node, and a full list of rules.
+//! A workload for measuring: packets of a busy node, and a long list of rules.
 //!
 //! Ten of twelve packets belong to 64 connections, which open anew after 12 packets each way.
 //! One comes from a denied host that tries port after port, and one from a stranger who
@@ -7,10 +7,11 @@
 use super::flow::{ACK, SYN};
 use super::{Firewall, PortRange, Prefix, Rule, Verdict};
 use crate::base::tenant::Tenant;
-use crate::limits::FIREWALL_RULES_MAX;
 use crate::net::packet::{Direction, PacketFacts, protocol};
 use core::net::{IpAddr, Ipv4Addr};
 
+/// Adding more would take longer than a command may.
+pub const RULES: usize = 256;
 const OURS: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 2, 15));
 const SERVER: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 7));
 const SCANNER: IpAddr = IpAddr::V4(Ipv4Addr::new(203, 0, 113, 9));
@@ -19,7 +20,7 @@ const DENIED_PORTS: u16 = 1_000;
 const CONNECTIONS: u32 = 64;
 const PACKETS_EACH_WAY: u32 = 12;
 
-/// A firewall as it is after a boot, with as many rules as it takes.
+/// A firewall as it is after a boot, with `RULES` rules.
 pub fn firewall(seed: u64) -> Firewall {
     let mut firewall = Firewall::new(seed, 0);
     let mut scanner = Rule::any(Verdict::Deny);
@@ -30,7 +31,7 @@ pub fn firewall(seed: u64) -> Firewall {
         rule.destination.ports = PortRange::new(port, port);
         rule
     });
-    for rule in [scanner].into_iter().chain(ports).take(FIREWALL_RULES_MAX) {
+    for rule in [scanner].into_iter().chain(ports).take(RULES) {
         let added = firewall.add(rule, None);
         crate::invariant!(added.is_ok(), "a new firewall has no room for its rules");
     }
@@ -60,7 +61,7 @@ pub fn packet(number: u32) -> PacketFacts {
 
 /// A packet that only the last rule matches, from a host that has not come before.
 pub fn last_rule_packet(number: u32) -> PacketFacts {
-    let port = DENIED_PORTS + FIREWALL_RULES_MAX as u16 - 2;
+    let port = DENIED_PORTS + RULES as u16 - 2;
     incoming(stranger(number), 9, port, SYN)
 }
 

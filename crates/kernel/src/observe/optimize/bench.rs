@@ -15,7 +15,7 @@ use crate::base::report::{Report, Value};
 use crate::base::span::{Context, Kind as SpanKind, Spans};
 use crate::base::subject::Subject;
 use crate::base::time::{Duration, Instant};
-use crate::limits::{BENCH_SAMPLES, FIREWALL_RULES_MAX, POLICY_RULES_MAX};
+use crate::limits::{BENCH_SAMPLES, POLICY_RULES_MAX};
 use crate::mesh::gateway::registry::Registry;
 use crate::mesh::gateway::workload as mesh;
 use crate::net::firewall::{Firewall, workload};
@@ -225,7 +225,7 @@ impl Results {
         let (of, to) = self.fast_path;
         report
             .fields("firewall, packets of a busy node")
-            .value("rules", FIREWALL_RULES_MAX)
+            .value("rules", workload::RULES)
             .value("packets", to)
             .value("without_search_ratio", Value::Ratio { of, to });
     }

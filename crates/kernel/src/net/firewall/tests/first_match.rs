@@ -49,7 +49,7 @@ fn a_million_packets_meet_the_rule_that_a_plain_reading_of_the_list_finds() {
     let mut paths = [0; 3];
     for seed in 0..170 {
         let mut prng = Prng::new(seed);
-        let count = any_of(&mut prng, &[1, 3, 10, 40, 120, FIREWALL_RULES_MAX]);
+        let count = any_of(&mut prng, &[1, 3, 10, 40, 120, 300]);
         let mut rules = Rules::new(seed);
         let mut list = Vec::new();
         for _ in 0..count {
@@ -132,6 +132,14 @@ fn a_full_list_refuses_and_keeps_what_it_has() {
     }
     assert!(firewall.add(Rule::any(Verdict::Deny), Some(1)).is_err());
     assert_eq!(firewall.rules().len(), FIREWALL_RULES_MAX);
+    let mut facts = crate::net::firewall::workload::last_rule_packet(0);
+    for place in [0, 255, 256, 1000, FIREWALL_RULES_MAX - 1] {
+        facts.source = core::net::Ipv4Addr::from_bits(place as u32).into();
+        let reason = firewall
+            .explain(crate::base::time::Instant::ZERO, &facts)
+            .reason;
+        assert_eq!(reason, crate::net::firewall::Reason::Rule(place));
+    }
     assert!(firewall.remove(0).is_none());
     assert!(firewall.remove(FIREWALL_RULES_MAX + 1).is_none());
     assert!(firewall.remove(FIREWALL_RULES_MAX).is_some());

@@ -121,7 +121,7 @@ fn what_is_wrong_is_said_with_its_word_and_a_way_out() {
             "deny tcp tenant 256",
             "invalid tenant \"256\"; use 0 to 255",
         ),
-        ("deny tcp at 0", "invalid rule number \"0\"; use 1 to 256"),
+        ("deny tcp at 0", "invalid rule number \"0\"; use 1 to 2048"),
         ("deny icmp port 1", "only tcp and udp have ports"),
         (
             "deny from 10.0.0.1 to fd00::1",
