@@ -18,6 +18,7 @@ pub static ROSTER: &[Entry] = &[
     cluster::ENTRY,
     cluster::database::ENTRY,
     cluster::notary::ENTRY,
+    cluster::overlays::ENTRY,
     certificates::ENTRY,
     schedule::ENTRY,
     mesh::balancer::ENTRY,

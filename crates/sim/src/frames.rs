@@ -4,7 +4,7 @@
 //! all worlds share keeps thousands of them from eating it.
 
 use rayos_kernel::base::buffer::Buffer;
-use rayos_kernel::base::network_port::Frame;
+use rayos_kernel::base::network_port::{FRAME_START, Frame};
 use std::sync::{Mutex, PoisonError};
 
 /// What a frame of the usual size takes, and one that is to be cut apart.
@@ -14,13 +14,16 @@ static FREE: [Mutex<Vec<&'static mut [u8]>>; 2] = [const { Mutex::new(Vec::new()
 
 /// A frame of `bytes`; `None` for more than any device takes.
 pub fn take(bytes: usize) -> Option<Frame> {
-    let class = SIZES.iter().position(|size| bytes <= *size)?;
+    let class = SIZES.iter().position(|size| FRAME_START + bytes <= *size)?;
     let mut free = FREE[class].lock().unwrap_or_else(PoisonError::into_inner);
     let memory = free.pop();
     drop(free);
     let memory = memory.unwrap_or_else(|| Box::leak(vec![0; SIZES[class]].into()));
     let address = memory.as_ptr() as u64;
-    Some(Frame::new(Buffer::new(memory, address), 0..bytes))
+    Some(Frame::new(
+        Buffer::new(memory, address),
+        FRAME_START..FRAME_START + bytes,
+    ))
 }
 
 pub fn give_back(frame: Frame) {

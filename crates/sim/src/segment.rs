@@ -167,6 +167,7 @@ impl Segment {
             name,
             station,
             outside: 0,
+            borrowed: Vec::new(),
             counters: PortCounters::default(),
         }
     }
@@ -233,6 +234,8 @@ pub struct SegmentPort {
     station: usize,
     /// Frames in the kernel's hands.
     outside: usize,
+    /// Sent frames of other owners.
+    borrowed: Vec<(u8, Frame)>,
     counters: PortCounters,
 }
 
@@ -272,6 +275,15 @@ impl SegmentPort {
         let bytes = frame.bytes().to_vec();
         self.recycle(frame);
         Some(bytes)
+    }
+
+    fn carry(&mut self, frame: &mut Frame) {
+        self.counters.sent_frames += 1;
+        self.counters.sent_bytes += frame.len() as u64;
+        let (mut wire, pending) = (self.segment.lock(), frame.pending);
+        offload::perform(frame.bytes_mut(), pending, &mut |bytes| {
+            wire.carry(self.station, bytes);
+        });
     }
 
     /// Sends a frame that is complete.
@@ -330,14 +342,19 @@ impl NetworkPort for SegmentPort {
 
     fn transmit(&mut self, mut frame: Frame, offload: Offload) {
         self.outside -= 1;
-        self.counters.sent_frames += 1;
-        self.counters.sent_bytes += frame.len() as u64;
-        let mut wire = self.segment.lock();
-        offload::perform(frame.bytes_mut(), offload, &mut |bytes| {
-            wire.carry(self.station, bytes);
-        });
-        drop(wire);
+        frame.pending = offload;
+        self.carry(&mut frame);
         frames::give_back(frame);
+    }
+
+    fn transmit_borrowed(&mut self, mut frame: Frame, owner: u8) -> Result<(), Frame> {
+        self.carry(&mut frame);
+        self.borrowed.push((owner, frame));
+        Ok(())
+    }
+
+    fn return_borrowed(&mut self, returned: &mut Vec<(u8, Frame)>) {
+        returned.append(&mut self.borrowed);
     }
 
     fn flush(&mut self) {}

@@ -7,6 +7,7 @@ mod chronicle;
 mod core_suite;
 mod dhcp;
 mod dhcp_network;
+mod fabric;
 mod files;
 mod framed;
 mod gate;

@@ -1,6 +1,8 @@
 //! The network interface of a machine: frames in both directions.
 
 use crate::base::buffer::Buffer;
+use crate::limits::NETWORK_RECEIVE_FRAMES_MAX;
+use alloc::vec::Vec;
 use core::ops::Range;
 
 /// An Ethernet device, real or simulated.
@@ -23,7 +25,59 @@ pub trait NetworkPort {
     fn flush(&mut self);
 
     fn counters(&self) -> PortCounters;
+
+    /// Sends a frame whose memory belongs to `owner`, or refuses it.
+    fn transmit_borrowed(&mut self, frame: Frame, _owner: u8) -> Result<(), Frame> {
+        Err(frame)
+    }
+
+    /// Gives back borrowed frames that the device has sent, each with its owner.
+    fn return_borrowed(&mut self, _returned: &mut Vec<(u8, Frame)>) {}
+
+    /// How many received frames can be outside the port before it stops receiving.
+    fn receive_buffers(&self) -> usize {
+        NETWORK_RECEIVE_FRAMES_MAX
+    }
+
+    /// So many of its frames wait elsewhere; it must not replace them with its send buffers.
+    fn set_lent(&mut self, _frames: usize) {}
+
+    /// A polled port raises no interrupts, and keeps the loop awake.
+    fn set_polled(&mut self, _is_polled: bool) {}
+
+    /// Can the device read these bytes where they are, right now?
+    fn can_gather(&mut self, _tail: &[&[u8]]) -> bool {
+        false
+    }
+
+    /// Sends headers and a tail that `can_gather` has accepted, or refuses them. No piece of the
+    /// tail may change until `take_gathered` has returned its address.
+    fn transmit_gathered(&mut self, headers: Frame, _tail: &[&[u8]]) -> Result<(), Frame> {
+        Err(headers)
+    }
+
+    /// The address of a piece that the device has read.
+    fn take_gathered(&mut self) -> Option<usize> {
+        None
+    }
+
+    fn visit_offloads(&self, _visit: &mut dyn FnMut(&OffloadView)) {}
 }
+
+/// Work that a device may do for the kernel.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct OffloadView {
+    pub name: &'static str,
+    pub is_offered: bool,
+    /// `None` if it is used.
+    pub unused_because: Option<&'static str>,
+}
+
+/// Where a frame starts in its buffer: the IP header is aligned to a cache line, and a tunnel's
+/// headers, a VLAN tag and the device's header fit in front.
+pub const FRAME_START: usize = 128 - 14;
+/// What stays free in front of a frame for the device's header.
+const DEVICE_HEADER_BYTES: usize = 12;
 
 /// What is known of a port; it may change when its device is unplugged.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -47,6 +101,8 @@ pub struct Frame {
     window: Range<usize>,
     /// What is known of the checksums inside a received frame.
     pub checksums: Checksums,
+    /// What its sender has left undone; whoever forwards the frame must see to it.
+    pub pending: Offload,
 }
 
 /// Who has looked at the TCP or UDP checksum of a received frame.
@@ -61,23 +117,28 @@ pub enum Checksums {
 
 impl Frame {
     /// `window` must lie inside of the buffer; it is cut where it does not.
+    #[inline]
     pub fn new(buffer: Buffer, window: Range<usize>) -> Self {
         let end = window.end.min(buffer.capacity());
         Self {
             window: window.start.min(end)..end,
             buffer,
             checksums: Checksums::Unchecked,
+            pending: Offload::Nothing,
         }
     }
 
+    #[inline]
     pub fn bytes(&self) -> &[u8] {
         &self.buffer.bytes()[self.window.clone()]
     }
 
+    #[inline]
     pub fn bytes_mut(&mut self) -> &mut [u8] {
         &mut self.buffer.bytes_mut()[self.window.clone()]
     }
 
+    #[inline]
     pub fn len(&self) -> usize {
         self.window.len()
     }
@@ -91,7 +152,24 @@ impl Frame {
         self.window.end = self.window.end.min(self.window.start + length);
     }
 
+    /// Adds bytes in front and behind; `None` if the buffer has no room for them.
+    pub fn grow(&mut self, front: u8, back: usize) -> Option<()> {
+        let start = self.window.start.checked_sub(front.into())?;
+        let end = self.window.end + back;
+        (start >= DEVICE_HEADER_BYTES && end <= self.buffer.capacity()).then(|| {
+            self.window = start..end;
+            self.pending.shift(front.into());
+        })
+    }
+
+    /// Takes bytes off the front.
+    pub fn skip(&mut self, bytes: u8) {
+        self.window.start = self.window.end.min(self.window.start + usize::from(bytes));
+        self.pending.shift(-i16::from(bytes));
+    }
+
     /// Where in the buffer the frame's bytes are.
+    #[inline]
     pub fn window(&self) -> Range<usize> {
         self.window.clone()
     }
@@ -105,6 +183,7 @@ impl Frame {
         &mut self.buffer
     }
 
+    #[inline]
     pub fn into_buffer(self) -> Buffer {
         self.buffer
     }
@@ -128,6 +207,31 @@ pub enum Offload {
         segment_bytes: u16,
         is_ipv6: bool,
     },
+}
+
+impl Offload {
+    /// The headers have moved in their frame; a checksum that was cut off is not needed any more.
+    fn shift(&mut self, by: i16) {
+        if let Self::Segments { headers_bytes, .. } = self {
+            *headers_bytes = headers_bytes.saturating_add_signed(by);
+        }
+        if let Self::Checksum { start, .. } | Self::Segments { start, .. } = self {
+            match start.checked_add_signed(by) {
+                Some(moved) => *start = moved,
+                None => *self = Self::Nothing,
+            }
+        }
+    }
+
+    /// Where the open checksum begins to sum, and where it is stored.
+    pub const fn open_checksum(self) -> Option<(usize, usize)> {
+        match self {
+            Self::Nothing => None,
+            Self::Checksum { start, offset } | Self::Segments { start, offset, .. } => {
+                Some((start as usize, start as usize + offset as usize))
+            }
+        }
+    }
 }
 
 /// What has gone through a port since its device was found.

@@ -8,6 +8,7 @@ mod echo;
 mod guest;
 mod messenger;
 pub mod notary;
+pub mod overlays;
 pub mod raft;
 pub mod store;
 pub mod traces;

@@ -55,6 +55,26 @@ pub fn release_buffer(buffer: Buffer) -> Result<(), Buffer> {
     Ok(())
 }
 
+/// Where a device finds bytes of the kernel's memory; `None` unless they are contiguous there.
+#[cfg(target_os = "none")]
+pub fn device_address_of(bytes: &[u8]) -> Option<u64> {
+    use super::address_space::translate;
+    use super::layout::PAGE_BYTES;
+    let start = bytes.as_ptr() as u64;
+    let first = translate(start)?.physical;
+    let rest = (start + 1).next_multiple_of(PAGE_BYTES)..start + bytes.len() as u64;
+    let follows = |page| translate(page).is_some_and(|it| it.physical == first + (page - start));
+    rest.step_by(PAGE_BYTES as usize)
+        .all(follows)
+        .then_some(first)
+}
+
+/// Fake devices use the host's addresses.
+#[cfg(not(target_os = "none"))]
+pub fn device_address_of(bytes: &[u8]) -> Option<u64> {
+    Some(bytes.as_ptr() as u64)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -59,7 +59,7 @@ pub use take_over::{init, reclaim_loader};
 
 #[cfg(not(target_os = "none"))]
 pub use backing::host::{free_bytes, read_as_device, write_as_device};
-pub use buffers::{allocate_buffer, release_buffer};
+pub use buffers::{allocate_buffer, device_address_of, release_buffer};
 pub use shared::SharedMemory;
 
 use core::fmt;

@@ -11,7 +11,6 @@ mod breaker;
 pub mod gateway;
 mod group;
 mod health;
-mod options;
 mod overview;
 mod pipe;
 mod probe;
@@ -20,6 +19,8 @@ mod proxy_protocol;
 mod rate;
 mod sessions;
 mod settings;
+
+use crate::subsystem::options;
 
 limits! {
     /// Back ends of a load balancer.

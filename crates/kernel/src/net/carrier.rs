@@ -3,7 +3,6 @@
 //! A frame of a port goes back to that port; own memory goes back to the pool
 //! that it was taken from. Nothing is copied when a carrier is handed on.
 
-use super::ports::Ports;
 use crate::base::metric::Usage;
 use crate::base::network_port::{Checksums, Frame};
 use alloc::boxed::Box;
@@ -152,19 +151,7 @@ impl OwnMemory {
         }
     }
 
-    /// Gives a carrier's memory back to where it belongs.
-    ///
-    /// A port outlives its card, so the frames of one that is unplugged come home too.
-    /// Only a machine that loses a port itself loses what lay in its frames.
-    pub fn recycle(&mut self, carrier: Carrier, ports: &mut dyn Ports) {
-        if let Some((index, frame)) = self.put_back(carrier)
-            && let Some(port) = ports.port(index)
-        {
-            port.recycle(frame);
-        }
-    }
-
-    /// The same for own memory; the frame of a port is the caller's to give back.
+    /// Gives own memory back; the frame of a port is the caller's to give back.
     pub fn put_back(&mut self, carrier: Carrier) -> Option<(usize, Frame)> {
         match carrier.0 {
             Memory::Port { index, frame } => return Some((index, frame)),

@@ -62,8 +62,13 @@ pub struct Inlet<'a> {
 impl Inlet<'_> {
     /// Hands a frame of a port to every interface on it that takes the frame.
     pub fn on_frame(&mut self, port: usize, frame: Frame) {
-        let is_trusted = frame.checksums == Checksums::Trusted;
-        let mut waiting = Some(Carrier::of_port(port, frame));
+        self.on_carrier(port, Carrier::of_port(port, frame));
+    }
+
+    /// The same for a frame in anybody's memory.
+    pub(super) fn on_carrier(&mut self, port: usize, carrier: Carrier) {
+        let is_trusted = carrier.checksums() == Checksums::Trusted;
+        let mut waiting = Some(carrier);
         let mut next = LOOPBACK + 1;
         while let Some(carrier) = waiting.take() {
             let Some((index, place)) = self.taker(port, next, carrier.bytes(), is_trusted) else {

@@ -9,7 +9,7 @@ use super::slaac::Slaac;
 use crate::base::fixed::{Full, Text, Vec};
 use crate::base::tenant::Tenant;
 use crate::base::time::Instant;
-use crate::limits::{INTERFACES_MAX, IPV4_ADDRESSES_MAX};
+use crate::limits::{INTERFACES_MAX, IPV4_ADDRESSES_MAX, NETWORK_PORTS_MAX};
 use core::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use smoltcp::wire::EthernetAddress;
 
@@ -24,7 +24,8 @@ const IPV6_MTU_LEAST: usize = 1280;
 pub enum Medium {
     /// The machine itself.
     Loopback,
-    /// A port by its number; several interfaces may share it.
+    /// A port by its number; several interfaces may share it. The gateways of virtual networks
+    /// follow the cards.
     Port(usize),
 }
 
@@ -39,6 +40,8 @@ pub struct Interface {
     /// The same as the DHCP server has it.
     pub leased_mtu: Option<u16>,
     pub is_up: bool,
+    /// Its place is free for another one.
+    pub is_removed: bool,
     /// IPv4 addresses with the lengths of their networks.
     pub ipv4: Vec<Prefix, IPV4_ADDRESSES_MAX>,
     /// IPv6 addresses, and what routers announce.
@@ -153,9 +156,10 @@ impl Interface {
         best.map(|own| own.address)
     }
 
+    /// The card that it sends through.
     pub const fn port(&self) -> Option<usize> {
         match self.medium {
-            Medium::Loopback => None,
+            Medium::Loopback | Medium::Port(NETWORK_PORTS_MAX..) => None,
             Medium::Port(port) => Some(port),
         }
     }
@@ -179,6 +183,7 @@ impl Interfaces {
             port_mtu: loopback_mtu,
             leased_mtu: None,
             is_up: true,
+            is_removed: false,
             ipv4: Vec::new(),
             slaac: Slaac::default(),
             counters: InterfaceCounters::default(),
@@ -193,6 +198,10 @@ impl Interfaces {
     }
 
     pub fn add(&mut self, interface: Interface) -> Result<usize, Full> {
+        if let Some(vacant) = self.entries.iter().position(|it| it.is_removed) {
+            self.entries[vacant] = interface;
+            return Ok(vacant);
+        }
         let index = self.entries.len();
         if index == INTERFACES_MAX {
             self.refused += 1;
@@ -200,6 +209,14 @@ impl Interfaces {
         }
         self.entries.push(interface);
         Ok(index)
+    }
+
+    /// The others keep their places.
+    pub fn remove(&mut self, index: usize) {
+        if let Some(known) = self.entries.get_mut(index) {
+            (known.is_removed, known.is_up) = (true, false);
+            known.ipv4.clear();
+        }
     }
 
     pub fn get(&self, index: usize) -> Option<&Interface> {
@@ -211,7 +228,10 @@ impl Interfaces {
     }
 
     pub fn iter(&self) -> impl Iterator<Item = (usize, &Interface)> {
-        self.entries.iter().enumerate()
+        self.entries
+            .iter()
+            .enumerate()
+            .filter(|(_, it)| !it.is_removed)
     }
 
     pub fn len(&self) -> usize {

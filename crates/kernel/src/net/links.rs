@@ -20,7 +20,7 @@ use core::net::{IpAddr, Ipv4Addr};
 use smoltcp::wire::EthernetAddress;
 
 /// The port whose address is configured.
-const OUTSIDE: usize = 0;
+pub(super) const OUTSIDE: usize = 0;
 /// The port to the other nodes of a cluster. The others have link-local addresses only.
 const LAN: usize = 1;
 /// Hosts that start together ask about their addresses at different times (RFC 4862 5.4.2);
@@ -41,6 +41,7 @@ impl Network {
                 continue;
             }
             let before = core::mem::replace(&mut self.known_ports[index], facts);
+            self.on_card_changed();
             let is_other = before.map(|facts| facts.hardware_address)
                 != facts.map(|facts| facts.hardware_address);
             if is_other || facts.is_none_or(|facts| !facts.is_link_up) {
@@ -229,7 +230,12 @@ impl Network {
     }
 }
 
-fn interface(name: &str, port: usize, tenant: Tenant, hardware: EthernetAddress) -> Interface {
+pub(super) fn interface(
+    name: &str,
+    port: usize,
+    tenant: Tenant,
+    hardware: EthernetAddress,
+) -> Interface {
     Interface {
         name: Text::cut_from(name),
         medium: Medium::Port(port),
@@ -238,6 +244,7 @@ fn interface(name: &str, port: usize, tenant: Tenant, hardware: EthernetAddress)
         port_mtu: 0,
         leased_mtu: None,
         is_up: false,
+        is_removed: false,
         ipv4: Vec::new(),
         slaac: Slaac::default(),
         counters: InterfaceCounters::default(),

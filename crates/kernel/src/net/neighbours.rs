@@ -216,6 +216,20 @@ impl Neighbours {
         before.or(displaced)
     }
 
+    /// The hardware address of a neighbour that has answered; nobody new is asked.
+    pub fn known(
+        &mut self,
+        now: Instant,
+        interface: usize,
+        address: IpAddr,
+    ) -> Option<EthernetAddress> {
+        self.find(interface, address)?;
+        match self.lookup(now, interface, address) {
+            Lookup::Known(hardware) => Some(hardware),
+            Lookup::Unknown { .. } | Lookup::Full => None,
+        }
+    }
+
     /// Is there a question about this address that nobody has answered?
     pub fn is_awaited(&mut self, interface: usize, address: IpAddr) -> bool {
         let entry = self.find(interface, address);

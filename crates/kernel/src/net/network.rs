@@ -8,6 +8,7 @@ use super::address::Prefix;
 use super::conflict::Conflict;
 use super::dhcp;
 use super::directory::Directory;
+use super::fabric::Fabric;
 use super::inlet::Inlet;
 use super::interface::Medium;
 use super::outlet::Outlet;
@@ -19,7 +20,7 @@ use super::tcp::Tcp;
 use super::tls::Tls;
 use crate::base::config::AddressSource;
 use crate::base::fixed::{Full, Vec};
-use crate::base::network_port::{Offload, PortFacts};
+use crate::base::network_port::PortFacts;
 use crate::base::service::ServiceSet;
 use crate::base::time::Instant;
 use crate::drivers::handlers::DeviceHandlers;
@@ -49,6 +50,8 @@ pub struct Setup {
 pub struct Network {
     pub directory: Directory,
     pub(super) stack: Stack,
+    /// Virtual networks and queues, once somebody has asked for them.
+    pub(super) fabric: Option<Box<Fabric>>,
     pub(super) tcp: Box<Tcp>,
     pub tls: Box<Tls>,
     pub(super) dhcp: dhcp::Clients,
@@ -77,6 +80,7 @@ impl Network {
                 u64::from_le_bytes([a, b, c, d, e, f, g, h]),
                 setup.memory_bytes,
             ),
+            fabric: None,
             tcp: Box::new(Tcp::new(secret, setup.tcp_buffer_bytes)),
             tls: Box::new(Tls::new(setup.tcp_buffer_bytes)),
             dhcp: dhcp::Clients::new(),
@@ -92,7 +96,9 @@ impl Network {
     /// Looks after the ports and takes in what has arrived.
     pub fn receive(&mut self, now: Instant, ports: &mut dyn Ports, handlers: &mut DeviceHandlers) {
         self.watch_ports(now, ports, handlers);
-        let mut is_empty = [false; NETWORK_PORTS_MAX];
+        self.stack.gathering.settle(ports, &mut self.tcp);
+        let is_received = self.receive_switched(now, ports, handlers);
+        let mut is_empty = [is_received; NETWORK_PORTS_MAX];
         let mut inlet = self.inlet(now, ports, handlers);
         for _ in 0..FRAMES_A_TICK_MAX {
             if !is_empty.contains(&false) {
@@ -111,8 +117,7 @@ impl Network {
                     continue;
                 };
                 let stations = &mut inlet.out.stack.stations;
-                if !stations.are_none() && stations.deliver(index, frame.bytes(), Offload::Nothing)
-                {
+                if !stations.are_none() && stations.deliver(index, frame.bytes(), frame.pending) {
                     port.recycle(frame);
                     continue;
                 }
@@ -180,8 +185,10 @@ impl Network {
             now,
         };
         self.tcp.transmit(now, &mut outlet);
+        self.stack.gathering.settle(ports, &mut self.tcp);
+        self.transmit_switched(now, ports, handlers);
         for index in 0..NETWORK_PORTS_MAX {
-            if let Some(port) = outlet.ports.port(index) {
+            if let Some(port) = ports.port(index) {
                 port.flush();
             }
         }
@@ -199,6 +206,7 @@ impl Network {
         let own = [
             self.tcp.next_deadline(),
             self.tls.next_deadline(),
+            self.fabric_deadline(),
             self.dhcp.next_deadline(),
             stack.neighbours.next_deadline(),
             stack.reassembly.next_deadline(),

@@ -3,6 +3,7 @@
 use super::address::group_hardware;
 use super::carrier::Carrier;
 use super::counters::DropReason;
+use super::fabric::{CARDS, POOL};
 use super::firewall::Verdict;
 use super::frame_port::others_port;
 use super::interface::{LOOPBACK, Medium};
@@ -13,7 +14,7 @@ use super::ports::Ports;
 use super::segment::SendError;
 use super::stack::{ETHERNET_HEADER_BYTES, Stack};
 use super::transport::{self, Transport};
-use crate::base::network_port::{Offload, PortFacts};
+use crate::base::network_port::{Frame, Offload, PortFacts};
 use crate::base::tenant::Tenant;
 use crate::base::time::Instant;
 use crate::drivers::handlers::{DeviceHandlers, Operation};
@@ -167,7 +168,7 @@ impl Outlet<'_> {
         let completes = facts.is_none_or(|facts| facts.completes_checksums);
         let addresses = (leg.source, leg.destination);
         let offload = transport::seal(addresses, content.protocol, payload, start, completes);
-        if let Err(error) = self.ask_firewall(leg, content.protocol, payload) {
+        if let Err(error) = self.ask_firewall(leg, &content, payload) {
             self.recycle(carrier);
             return Err(error);
         }
@@ -214,7 +215,7 @@ impl Outlet<'_> {
         fill(whole.bytes_mut());
         let addresses = (leg.source, leg.destination);
         transport::seal(addresses, content.protocol, whole.bytes_mut(), 0, false);
-        let mut result = self.ask_firewall(leg, content.protocol, whole.bytes());
+        let mut result = self.ask_firewall(leg, &content, whole.bytes());
         if result.is_ok() {
             self.count_sent(leg, content.protocol);
             result = self.cut(leg, &content, whole.bytes());
@@ -256,15 +257,16 @@ impl Outlet<'_> {
     pub(super) fn ask_firewall(
         &mut self,
         leg: &Leg,
-        number: u8,
+        content: &Content,
         payload: &[u8],
     ) -> Result<(), SendError> {
+        let number = content.protocol;
         let Some(read) = Transport::parse(number, payload) else {
             return Err(self.refuse(leg.interface, DropReason::Malformed, SendError::TooLarge));
         };
         let place = (leg.interface, leg.tenant);
         let addresses = (leg.source, leg.destination);
-        let facts = read.facts(Direction::Out, place, addresses, number, payload.len());
+        let facts = read.facts(Direction::Out, place, addresses, number, content.bytes);
         // Only TCP itself sends its segments, so nobody has to be asked about them.
         match self.stack.firewall.check(self.now, &facts, || true) {
             Verdict::Allow => Ok(()),
@@ -309,6 +311,10 @@ impl Outlet<'_> {
             .map(|known| known.medium);
         let carrier = match medium {
             Some(Medium::Loopback) => self.stack.own.take(bytes),
+            Some(Medium::Port(CARDS..)) => {
+                let frame = self.stack.junction.pool.take(bytes);
+                frame.map(|frame| Carrier::of_port(POOL, frame))
+            }
             Some(Medium::Port(index)) => self.ports.port(index).and_then(|port| {
                 let mut frame = port.take_frame(bytes)?;
                 frame.truncate(bytes);
@@ -324,7 +330,18 @@ impl Outlet<'_> {
     }
 
     pub fn recycle(&mut self, carrier: Carrier) {
-        self.stack.own.recycle(carrier, self.ports);
+        if let Some((home, frame)) = self.stack.own.put_back(carrier) {
+            self.recycle_frame(home, frame);
+        }
+    }
+
+    /// A port outlives its card, so the frames of one that is unplugged come home too.
+    pub(super) fn recycle_frame(&mut self, home: usize, frame: Frame) {
+        if home == POOL {
+            self.stack.junction.pool.put(frame);
+        } else if let Some(port) = self.ports.port(home) {
+            port.recycle(frame);
+        }
     }
 
     /// Finds the hardware address of the next hop; without one the packet waits.
@@ -421,22 +438,27 @@ impl Outlet<'_> {
         }
         known.counters.sent_frames += 1;
         known.counters.sent_bytes += bytes as u64;
-        if let Medium::Port(port) = known.medium
+        let medium = known.medium;
+        if let Medium::Port(port @ ..CARDS) = medium
             && !self.stack.stations.are_none()
             && self.stack.stations.deliver(port, carrier.bytes(), offload)
         {
             self.recycle(carrier);
             return Ok(());
         }
-        match carrier.into_frame() {
-            Ok((index, frame)) => match self.ports.port(index) {
+        match (carrier.into_frame(), medium) {
+            (Ok((home, frame)), Medium::Port(port)) if self.stack.junction.takes(port, home) => {
+                self.stack.junction.push(port, home, frame, offload);
+                Ok(())
+            }
+            (Ok((index, frame)), _) => match self.ports.port(index) {
                 Some(port) => {
                     port.transmit(frame, offload);
                     Ok(())
                 }
                 None => Err(self.refuse(interface, DropReason::LinkDown, SendError::Busy)),
             },
-            Err(own) => {
+            (Err(own), _) => {
                 if self.stack.loopback.len() == LOOPBACK_FRAMES_MAX {
                     self.recycle(own);
                     return Err(self.refuse(interface, DropReason::NoFrame, SendError::Busy));

@@ -1,14 +1,15 @@
 //! TCP segments on their way out; rows are cut by the device, or here.
 
+use super::checksum::Sum;
 use super::counters::DropReason;
 use super::ip::{HOP_LIMIT, NewHeader};
 use super::outlet::{Content, Leg, Outlet};
 use super::packet::protocol;
 use super::segment::{Departure, Route, SegmentSink, SendError};
 use super::stack::ETHERNET_HEADER_BYTES;
-use super::transport;
 use crate::base::network_port::{Offload, PortFacts};
 use crate::base::tenant::Tenant;
+use crate::limits::TCP_CHUNK_BYTES;
 use core::net::IpAddr;
 
 /// Bytes of a TCP header without options; with all of them.
@@ -126,15 +127,21 @@ impl Outlet<'_> {
         let content = content(departure, header_bytes + total);
         let ip: NewHeader = self.header(leg, &content);
         let start = ETHERNET_HEADER_BYTES + ip.bytes();
-        let mut carrier = self.take(leg.interface, start + content.bytes)?;
+        // So many bytes lie in whole pieces of TCP's memory, never in a slip.
+        let is_long = total >= TCP_CHUNK_BYTES;
+        let hop = is_long
+            .then(|| self.gathering_hop(leg, departure.payload))
+            .flatten();
+        let copied = if hop.is_some() { 0 } else { total };
+        let mut carrier = self.take(leg.interface, start + header_bytes + copied)?;
         let (head, packet) = carrier.bytes_mut().split_at_mut(start);
         ip.emit(&mut head[ETHERNET_HEADER_BYTES..]);
         let (header, payload) = packet.split_at_mut(header_bytes);
         header.copy_from_slice(departure.header);
         copy_pieces(departure.payload, 0, payload);
-        let addresses = (leg.source, leg.destination);
-        transport::seal(addresses, protocol::TCP, packet, start, true);
-        if let Err(error) = self.ask_firewall(leg, protocol::TCP, packet) {
+        let sum = Sum::pseudo_header(leg.source, leg.destination, protocol::TCP, content.bytes);
+        header[usize::from(CHECKSUM_PLACE)..][..2].copy_from_slice(&sum.partial().to_be_bytes());
+        if let Err(error) = self.ask_firewall(leg, &content, packet) {
             self.recycle(carrier);
             return Err(error);
         }
@@ -154,7 +161,12 @@ impl Outlet<'_> {
             segment_bytes,
             is_ipv6: leg.destination.is_ipv6(),
         };
-        self.address(leg, carrier, offload)
+        let Some(hop) = hop else {
+            return self.address(leg, carrier, offload);
+        };
+        let (port, mut headers) = carrier.into_frame().map_err(|_| SendError::Unreachable)?;
+        headers.pending = offload;
+        self.hand_over_gathered((leg, hop), (port, headers), departure)
     }
 }
 
@@ -171,7 +183,7 @@ const fn content(departure: &Departure<'_>, bytes: usize) -> Content {
 }
 
 /// Makes the header of a row that of one of its segments.
-fn adapt(header: &mut [u8], start: usize, is_last: bool) {
+pub(super) fn adapt(header: &mut [u8], start: usize, is_last: bool) {
     if let Some(place) = header.get_mut(SEQUENCE)
         && let Ok(bytes) = <[u8; 4]>::try_from(&*place)
     {

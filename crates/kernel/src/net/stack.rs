@@ -3,7 +3,9 @@
 use super::carrier::{Carrier, OwnFrames, OwnMemory};
 use super::conflict::Conflicts;
 use super::counters::{DropReason, Protocols};
+use super::fabric::Junction;
 use super::firewall::Firewall;
+use super::gathering::Gathering;
 use super::interface::{Interfaces, LOOPBACK};
 use super::neighbours::Neighbours;
 use super::packet::Direction;
@@ -39,6 +41,8 @@ pub struct Stack {
     pub pings: Box<Pings>,
     pub firewall: Firewall,
     pub stations: Stations,
+    pub junction: Junction,
+    pub gathering: Gathering,
     pub own: OwnMemory,
     /// Frames on their way from the machine to itself.
     pub loopback: VecDeque<(Tenant, Carrier)>,
@@ -68,6 +72,8 @@ impl Stack {
             pings: Box::default(),
             firewall,
             stations: Stations::default(),
+            junction: Junction::default(),
+            gathering: Gathering::default(),
             own: OwnMemory {
                 short: OwnFrames::new(LOOPBACK_FRAMES_MAX, LOOPBACK_FRAME_BYTES),
                 long: OwnFrames::new(long_frames, DATAGRAM_BYTES_MAX),

@@ -63,6 +63,22 @@ impl Stations {
         is_for_one
     }
 
+    /// Gives a frame to one station; `None` if it has no room.
+    pub(super) fn deliver_to(&mut self, hardware: [u8; 6], frame: &Frame) -> Option<()> {
+        let station = self.all.iter_mut().find(|it| it.hardware.0 == hardware)?;
+        if station.inbox.len() == STATION_FRAMES_MAX {
+            self.dropped += 1;
+            return None;
+        }
+        let (bytes, offload) = (frame.bytes().to_vec(), frame.pending);
+        station.inbox.push_back(Delivery { bytes, offload });
+        Some(())
+    }
+
+    pub(super) fn are_behind(&self, port: usize) -> bool {
+        self.all.iter().any(|it| it.port == port)
+    }
+
     pub const fn are_none(&self) -> bool {
         self.all.is_empty()
     }
@@ -82,6 +98,14 @@ impl Network {
         let named = |index: &usize| self.known_ports[*index].is_some_and(|it| it.name == port);
         let port = (0..NETWORK_PORTS_MAX).find(named);
         let port = port.ok_or("no network port has that name; see net interfaces")?;
+        self.add_station(port, hardware)
+    }
+
+    pub(super) fn add_station(
+        &mut self,
+        port: usize,
+        hardware: [u8; 6],
+    ) -> Result<(), &'static str> {
         let stations = &mut self.stack.stations;
         if stations.all.len() == STATIONS_MAX {
             stations.refused += 1;
@@ -96,6 +120,7 @@ impl Network {
     }
 
     pub fn detach_station(&mut self, hardware: [u8; 6]) {
+        self.detach_workload(hardware);
         let stations = &mut self.stack.stations.all;
         stations.retain(|it| it.hardware.0 != hardware);
     }
@@ -128,6 +153,14 @@ impl Network {
         let Some(port) = stations.find(|it| it.hardware == from).map(|it| it.port) else {
             return;
         };
+        if port >= NETWORK_PORTS_MAX {
+            return self.switch_from_workload(
+                now,
+                (ports, handlers),
+                port,
+                (bytes, Offload::Nothing),
+            );
+        }
         if self.stack.stations.deliver(port, bytes, Offload::Nothing) {
             return;
         }

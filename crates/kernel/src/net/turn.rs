@@ -21,7 +21,7 @@ const BUFFER_BYTES_MOST: u64 = 32 << 20;
 
 pub const ENTRY: Entry = Entry {
     commands: super::commands::ROWS,
-    limits: &[super::stations::OWN, super::tls::OWN],
+    limits: &[super::fabric::OWN, super::stations::OWN, super::tls::OWN],
     ..Entry::of(|around| Box::new(Network::new(setup(around))))
 };
 
@@ -66,6 +66,7 @@ impl Subsystem for Network {
         let now = around.now();
         self.tls.spare_bytes = around.spare_bytes();
         Network::step(self, now, &mut around.machine, &mut around.handlers);
+        self.step_fabric(around);
         if let Some(conflict) = self.take_conflict() {
             around.note(Level::Warn, "net", format_args!("{conflict}"));
         }
@@ -84,10 +85,14 @@ impl Subsystem for Network {
     fn visit_usages(&self, _: &Around, visit: &mut dyn FnMut(&Usage)) {
         Network::visit_usages(self, visit);
         self.tls.visit_usages(visit);
+        self.visit_fabric_usages(visit);
     }
 
     fn visit_measurements(&self, _: &Around, visit: &mut Visit<'_>) {
         Network::visit_measurements(self, visit);
         self.tls.counters.visit(&[], visit);
+        if let Some(fabric) = &self.fabric {
+            fabric.visit_measurements(visit);
+        }
     }
 }

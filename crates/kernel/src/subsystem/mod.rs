@@ -13,6 +13,7 @@ mod jobs;
 mod log_area;
 mod machine;
 mod measurements;
+pub mod options;
 mod permit;
 mod seen;
 mod task;

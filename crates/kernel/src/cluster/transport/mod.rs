@@ -9,7 +9,7 @@
 
 mod admission;
 mod arrivals;
-mod cipher;
+pub(super) mod cipher;
 mod content;
 mod datagram;
 mod departures;
@@ -24,7 +24,7 @@ mod session;
 #[cfg(test)]
 mod tests;
 mod view;
-mod window;
+pub(super) mod window;
 
 pub use admission::GuestId;
 pub use cipher::Key;
@@ -95,10 +95,11 @@ pub enum Channel {
     Notary,
     Images,
     Bulk,
+    Overlays,
 }
 
 impl Channel {
-    pub const ALL: [Self; 7] = [
+    pub const ALL: [Self; 8] = [
         Self::Echo,
         Self::Raft,
         Self::Store,
@@ -106,6 +107,7 @@ impl Channel {
         Self::Notary,
         Self::Images,
         Self::Bulk,
+        Self::Overlays,
     ];
 
     fn of(number: u8) -> Option<Self> {

@@ -23,7 +23,7 @@ const NO_INTERRUPT: u16 = 1;
 const NO_NOTIFY: u16 = 1;
 
 /// A contiguous piece of memory of a request.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Piece {
     pub device_address: u64,
     pub bytes: u32,
@@ -195,6 +195,7 @@ impl Queue {
 
     /// Adds a request: device-readable pieces first, then device-writable ones. The device sees
     /// it after `publish`; the token comes back with the completion.
+    #[inline]
     pub fn add(&mut self, readable: &[Piece], writable: &[Piece], token: u32) -> Result<(), Full> {
         let count = readable.len() + writable.len();
         if count == 0 || count > usize::from(self.free) {
@@ -270,6 +271,7 @@ impl Queue {
     }
 
     /// The next completed request.
+    #[inline]
     pub fn pop(&mut self) -> Result<Option<Used>, ProtocolError> {
         if self.next_used == self.seen_used && !self.look()? {
             return Ok(None);

@@ -14,4 +14,6 @@ pub const ROWS: &[Rows] = &[
     firewall::ROWS,
     services::ROWS,
     sockets::ROWS,
+    super::fabric::commands::network::ROWS,
+    super::fabric::commands::netio::ROWS,
 ];

@@ -7,7 +7,7 @@
 //!
 //! Short requests and answers lie in slips, of which there is one for each connection: when
 //! all clients speak at once, they need no pieces.
-//! Invariant: a piece is free or belongs to exactly one ring.
+//! Invariant: a piece is free, or belongs to exactly one ring, or waits for a card to read it.
 
 use super::crowd::GROUPS;
 use super::flights::Flight;
@@ -27,10 +27,19 @@ pub type Chunk = u16;
 /// Connections with long lists at the same time: one for so many pieces.
 const CHUNKS_A_LONG_LIST: usize = 16;
 
+#[derive(Clone, Copy, Default)]
+struct ChunkUse {
+    is_in_ring: bool,
+    /// Frames for which a card has yet to read it.
+    pins: u16,
+}
+
 pub struct Chunks {
     /// Grows by a piece when no used one is free, so memory is touched when it is needed.
     bytes: Vec<u8>,
     free: Vec<Chunk>,
+    /// For each piece that was ever used.
+    uses: Vec<ChunkUse>,
     slips: Slips,
     count: usize,
     used: usize,
@@ -53,6 +62,7 @@ impl Chunks {
         Self {
             bytes: Vec::with_capacity(count * TCP_CHUNK_BYTES),
             free: Vec::with_capacity(count),
+            uses: Vec::with_capacity(count),
             slips: Slips::new(bytes),
             count,
             used: 0,
@@ -77,8 +87,10 @@ impl Chunks {
         let chunk = self.free.pop().unwrap_or_else(|| {
             let chunk = self.bytes.len() / TCP_CHUNK_BYTES;
             self.bytes.resize((chunk + 1) * TCP_CHUNK_BYTES, 0);
+            self.uses.push(ChunkUse::default());
             chunk as Chunk
         });
+        self.uses[usize::from(chunk)].is_in_ring = true;
         self.held[usize::from(group)] += 1;
         self.used += 1;
         self.most = self.most.max(self.used);
@@ -111,11 +123,48 @@ impl Chunks {
     pub fn give_back(&mut self, group: u16, chunk: Chunk) {
         if !self.slips.give_back(chunk) {
             crate::invariant!(self.used > 0, "a piece of a buffer was given back twice");
-            self.free.push(chunk);
             self.held[usize::from(group)] -= 1;
-            self.used -= 1;
+            self.uses[usize::from(chunk)].is_in_ring = false;
+            return self.free_if_unused(chunk.into());
         }
         self.has_news |= core::mem::replace(&mut self.is_wanted, false);
+    }
+
+    fn free_if_unused(&mut self, index: usize) {
+        if let ChunkUse {
+            is_in_ring: false,
+            pins: 0,
+        } = self.uses[index]
+        {
+            self.free.push(index as Chunk);
+            self.used -= 1;
+            self.has_news |= core::mem::replace(&mut self.is_wanted, false);
+        }
+    }
+
+    /// A card reads the piece with this address; its ring may have given it back just now.
+    pub fn pin(&mut self, address: usize) {
+        let index = self.index_of(address);
+        if let ChunkUse {
+            is_in_ring: false,
+            pins: 0,
+        } = self.uses[index]
+        {
+            self.free.retain(|free| usize::from(*free) != index);
+            self.used += 1;
+        }
+        self.uses[index].pins += 1;
+    }
+
+    pub fn unpin(&mut self, address: usize) {
+        let index = self.index_of(address);
+        self.uses[index].pins -= 1;
+        self.free_if_unused(index);
+    }
+
+    /// The memory never moves: all of it was reserved at the start.
+    fn index_of(&self, address: usize) -> usize {
+        (address - self.bytes.as_ptr().addr()) / TCP_CHUNK_BYTES
     }
 
     /// Has memory come back, once, since somebody was refused?
@@ -191,6 +240,24 @@ mod tests {
             owned += 1;
         }
         owned
+    }
+
+    #[test]
+    fn a_piece_that_a_card_reads_goes_to_nobody_else() {
+        let mut pool = Chunks::new(64 * TCP_CHUNK_BYTES);
+        let read = [0, 1].map(|owned| pool.take(0, owned).unwrap());
+        let addresses = read.map(|chunk| pool.get(chunk)[9..].as_ptr().addr());
+        pool.pin(addresses[0]);
+        for chunk in read {
+            pool.give_back(0, chunk);
+        }
+        pool.pin(addresses[1]);
+        assert!(!read.contains(&pool.take(1, 0).unwrap()));
+        for address in addresses {
+            pool.unpin(address);
+        }
+        assert_eq!(pool.used(), 1);
+        assert!(read.contains(&pool.take(1, 1).unwrap()));
     }
 
     #[test]

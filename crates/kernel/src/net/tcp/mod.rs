@@ -150,6 +150,15 @@ impl Tcp {
         }
     }
 
+    /// A card reads sent bytes at this address, until `unpin`.
+    pub fn pin(&mut self, address: usize) {
+        self.pool.pin(address);
+    }
+
+    pub fn unpin(&mut self, address: usize) {
+        self.pool.unpin(address);
+    }
+
     pub fn view(&self) -> TcpView {
         let usage = |name, capacity, used: usize, most: usize, refused| {
             Usage::of(name, capacity)

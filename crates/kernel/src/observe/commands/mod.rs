@@ -1,5 +1,6 @@
 //! The commands of `observe`, each with its row.
 
+pub mod capture;
 pub mod cpu;
 pub mod date;
 pub mod debug;
@@ -41,6 +42,7 @@ pub const ROWS: &[Rows] = &[
     log::ROWS,
     trace_ring::ROWS,
     tracing::ROWS,
+    capture::ROWS,
     selftest::ROWS,
     debug::ROWS,
     power::ROWS,

@@ -5,7 +5,7 @@
 mod commands;
 mod comparing;
 mod names;
-mod pprof;
+pub(super) mod pprof;
 mod rule;
 mod tree;
 mod waits;

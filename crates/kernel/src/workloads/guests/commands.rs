@@ -138,7 +138,7 @@ fn start(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, F
             security.measure_launch(now, subject, "vm", what)?;
             if let Some(hardware) = hardware {
                 let network = around.get_mut::<Network>();
-                network.attach_station(&port, hardware)?;
+                network.attach_workload(&name, &port, hardware)?;
             }
             let guests = around.get_mut::<Guests>();
             guests.started += 1;

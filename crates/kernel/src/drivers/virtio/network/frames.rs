@@ -5,13 +5,11 @@
 
 use super::header;
 use crate::base::buffer::Buffer;
+pub use crate::base::network_port::FRAME_START;
 use crate::base::network_port::Frame;
 use crate::memory::{MemoryError, allocate_buffer, release_buffer};
 use alloc::vec::Vec;
 
-/// Where a frame starts in its buffer: the IP header after the 14-byte Ethernet header is
-/// aligned to a cache line, and the virtio header fits in front.
-pub const FRAME_START: usize = 64 - ETHERNET_BYTES;
 pub const ETHERNET_BYTES: usize = 14;
 /// A VLAN tag.
 const TAG_BYTES: usize = 4;
@@ -59,6 +57,7 @@ impl Shelf {
         Ok(())
     }
 
+    #[inline]
     pub fn take(&mut self) -> Option<Buffer> {
         self.free.pop()
     }
@@ -129,6 +128,10 @@ pub struct Frames {
     receives_large: bool,
     /// Buffers that the receive queue still needs.
     wanted: usize,
+    /// Sent frames of others, with their owners.
+    pub borrowed: Vec<(u8, Frame)>,
+    /// Addresses of pieces that the device has read in place.
+    pub gathered: Vec<usize>,
 }
 
 impl Frames {
@@ -155,6 +158,7 @@ impl Frames {
     }
 
     /// A buffer for the receive queue.
+    #[inline]
     pub fn take_to_receive(&mut self) -> Option<Buffer> {
         let shelf = match self.receives_large {
             true => &mut self.large,
@@ -180,6 +184,7 @@ impl Frames {
     }
 
     /// Returns a buffer to its pool; frees it if its size is no longer used.
+    #[inline]
     pub fn put(&mut self, buffer: Buffer) {
         if self.small.misses(&buffer) {
             self.small.free.push(buffer);
@@ -207,6 +212,7 @@ impl Held {
     }
 
     /// Stores a buffer; there is a place for each queue entry.
+    #[inline]
     pub fn keep(&mut self, buffer: Buffer) -> Result<u32, Buffer> {
         match self.free.pop() {
             Some(token) => {
@@ -217,6 +223,7 @@ impl Held {
         }
     }
 
+    #[inline]
     pub fn give_up(&mut self, token: u32) -> Option<Buffer> {
         let buffer = self.places.get_mut(token as usize)?.take()?;
         self.free.push(token);

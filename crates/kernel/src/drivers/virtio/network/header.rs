@@ -46,6 +46,26 @@ pub const fn checksums(header: &[u8; BYTES]) -> Checksums {
     }
 }
 
+/// What the sender of a received frame has left undone.
+#[inline]
+pub fn pending(header: &[u8; BYTES]) -> Offload {
+    if header[0] & NEEDS_CHECKSUM == 0 {
+        return Offload::Nothing;
+    }
+    let word = |at: usize| u16::from_le_bytes([header[at], header[at + 1]]);
+    let (start, offset) = (word(6), word(8));
+    match header[1] {
+        SEGMENTS_TCP4 | SEGMENTS_TCP6 => Offload::Segments {
+            start,
+            offset,
+            headers_bytes: word(2),
+            segment_bytes: word(4),
+            is_ipv6: header[1] == SEGMENTS_TCP6,
+        },
+        _ => Offload::Checksum { start, offset },
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -73,6 +93,7 @@ mod tests {
         };
         let expected = [1, 4, 74, 0, 0xa0, 0x05, 54, 0, 16, 0, 0, 0];
         assert_eq!(emitted(segments), expected);
+        assert_eq!(pending(&expected), segments);
     }
 
     #[test]

@@ -13,7 +13,9 @@ mod settings;
 #[cfg(test)]
 mod tests;
 
-use crate::base::network_port::{Frame, NetworkPort, Offload, PortCounters, PortFacts};
+use crate::base::network_port::{
+    Frame, NetworkPort, Offload, OffloadView, PortCounters, PortFacts,
+};
 use crate::base::time::Instant;
 use crate::drivers::devices::driver::{Driver, Event};
 use crate::drivers::virtio::negotiation::finish;
@@ -26,6 +28,7 @@ use crate::limits::{
 };
 use crate::memory;
 use alloc::boxed::Box;
+use alloc::vec::Vec;
 use frames::{Frames, LARGE_BYTES, Plan};
 use receive::Receiver;
 use send::Sender;
@@ -121,6 +124,33 @@ impl NetworkCard {
         session.receiver.refill(&mut self.frames);
         session.receiver.publish(session.transport.as_mut());
         Ok(session)
+    }
+
+    /// Takes back the memory of sent frames.
+    fn reclaim_sent(&mut self) {
+        if let Some(session) = Self::running(&mut self.session) {
+            session.error = session.sender.reclaim(&mut self.frames).err();
+        }
+    }
+
+    #[inline]
+    fn send(&mut self, frame: Frame, owner: Option<u8>, tail: &[&[u8]]) -> Result<(), Frame> {
+        if self.session.as_ref().is_some_and(|it| it.sender.is_full()) {
+            self.reclaim_sent();
+        }
+        let bytes = frame.len() + tail.iter().map(|it| it.len()).sum::<usize>();
+        let sent = match Self::running(&mut self.session).filter(|_| self.facts.is_link_up) {
+            Some(session) if tail.is_empty() => session.sender.send(frame, owner),
+            Some(session) => session.sender.send_gathered(frame, tail),
+            None => Err(frame),
+        };
+        if sent.is_ok() {
+            self.counters.sent_frames += 1;
+            self.counters.sent_bytes += bytes as u64;
+        } else {
+            self.counters.send_refused += 1;
+        }
+        sent
     }
 
     /// The session, while the device may be accessed.
@@ -248,21 +278,60 @@ impl NetworkPort for NetworkCard {
         }
     }
 
-    fn transmit(&mut self, frame: Frame, offload: Offload) {
-        let is_link_up = self.facts.is_link_up;
-        let session = Self::running(&mut self.session).filter(|_| is_link_up);
-        let Some(session) = session else {
-            self.counters.send_refused += 1;
-            return self.frames.put(frame.into_buffer());
-        };
-        let bytes = frame.len() as u64;
-        match session.sender.send(frame, offload, &mut self.frames) {
-            Ok(true) => {
-                self.counters.sent_frames += 1;
-                self.counters.sent_bytes += bytes;
-            }
-            Ok(false) => self.counters.send_refused += 1,
-            Err(error) => session.error = Some(error),
+    fn transmit(&mut self, mut frame: Frame, offload: Offload) {
+        frame.pending = offload;
+        if let Err(frame) = self.send(frame, None, &[]) {
+            self.frames.put(frame.into_buffer());
+        }
+    }
+
+    fn transmit_borrowed(&mut self, frame: Frame, owner: u8) -> Result<(), Frame> {
+        self.send(frame, Some(owner), &[])
+    }
+
+    fn return_borrowed(&mut self, returned: &mut Vec<(u8, Frame)>) {
+        self.reclaim_sent();
+        returned.append(&mut self.frames.borrowed);
+    }
+
+    fn receive_buffers(&self) -> usize {
+        self.session.as_ref().map_or(0, |it| it.receiver.target())
+    }
+
+    fn set_lent(&mut self, frames: usize) {
+        if let Some(session) = Self::running(&mut self.session) {
+            session.receiver.lent = frames;
+            session.receiver.refill(&mut self.frames);
+        }
+    }
+
+    fn set_polled(&mut self, is_polled: bool) {
+        if let Some(session) = &mut self.session {
+            session.receiver.is_polled = is_polled;
+        }
+    }
+
+    fn can_gather(&mut self, tail: &[&[u8]]) -> bool {
+        self.reclaim_sent();
+        Self::running(&mut self.session).is_some_and(|it| it.sender.can_gather(tail))
+    }
+
+    fn transmit_gathered(&mut self, headers: Frame, tail: &[&[u8]]) -> Result<(), Frame> {
+        self.send(headers, None, tail)
+    }
+
+    fn take_gathered(&mut self) -> Option<usize> {
+        if self.frames.gathered.is_empty() {
+            self.reclaim_sent();
+        }
+        self.frames.gathered.pop()
+    }
+
+    fn visit_offloads(&self, visit: &mut dyn FnMut(&OffloadView)) {
+        if let Some(session) = &self.session {
+            session
+                .settings
+                .visit_offloads(self.facts.segments_bytes_max > 0, visit);
         }
     }
 

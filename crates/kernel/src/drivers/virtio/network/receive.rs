@@ -18,6 +18,9 @@ pub struct Receiver {
     held: Held,
     /// The number of buffers that the queue should have.
     target: usize,
+    /// Those of them that wait elsewhere.
+    pub lent: usize,
+    pub is_polled: bool,
     unpublished: u16,
     tells_checksums: bool,
     /// Has an interrupt been asked for since the last frame?
@@ -37,6 +40,8 @@ impl Receiver {
             queue,
             held: Held::new(size),
             target: target.min(size),
+            lent: 0,
+            is_polled: false,
             unpublished: 0,
             tells_checksums: settings.tells_checksums(),
             is_armed: false,
@@ -45,7 +50,11 @@ impl Receiver {
 
     /// Does the queue have all its buffers?
     pub fn is_full(&self) -> bool {
-        usize::from(self.queue.in_flight()) >= self.target
+        usize::from(self.queue.in_flight()) + self.lent >= self.target
+    }
+
+    pub const fn target(&self) -> usize {
+        self.target
     }
 
     /// Adds free buffers until the queue has enough.
@@ -71,7 +80,9 @@ impl Receiver {
             }
             self.unpublished += 1;
         }
-        let missing = self.target - usize::from(self.queue.in_flight()).min(self.target);
+        let missing = self
+            .target
+            .saturating_sub(usize::from(self.queue.in_flight()) + self.lent);
         frames.set_wanted(missing);
     }
 
@@ -108,9 +119,10 @@ impl Receiver {
                 continue;
             }
             let said = buffer.bytes()[HEADER_START..].first_chunk();
-            let checksums = said.filter(|_| self.tells_checksums).map(header::checksums);
+            let said = said.filter(|_| self.tells_checksums);
+            let state = said.map(|said| (header::checksums(said), header::pending(said)));
             let mut frame = Frame::new(buffer, FRAME_START..end);
-            frame.checksums = checksums.unwrap_or_default();
+            (frame.checksums, frame.pending) = state.unwrap_or_default();
             counters.received_frames += 1;
             counters.received_bytes += frame.len() as u64;
             return Ok(Some(frame));
@@ -120,6 +132,11 @@ impl Receiver {
 
     /// Enables the interrupt for the next frame; true if there is one already.
     pub fn rest(&mut self) -> Result<bool, ProtocolError> {
+        if self.is_polled {
+            self.is_armed = false;
+            self.queue.refuse_interrupts();
+            return Ok(true);
+        }
         if self.is_armed {
             return Ok(false);
         }

@@ -3,17 +3,28 @@
 use super::frames::{Frames, Held};
 use super::header;
 use super::settings::Settings;
-use crate::base::network_port::{Frame, Offload};
+use crate::base::network_port::Frame;
 use crate::drivers::virtio::protocol_error::ProtocolError;
 use crate::drivers::virtio::queue::{Piece, Queue, QueueView};
 use crate::drivers::virtio::transport::{StartError, Transport};
 use crate::limits::VIRTIO_QUEUE_ENTRIES_MAX;
+use crate::memory::device_address_of;
+use alloc::collections::VecDeque;
 
 const QUEUE: u16 = 1;
+/// Pieces of one frame, its headers included.
+const PIECES_MAX: usize = 16;
+
+/// Marks in a token, above the buffer's place. The owner of a borrowed buffer is the highest byte.
+const BORROWED: u32 = 1 << 16;
+const GATHERED: u32 = 1 << 17;
+const OWNER_SHIFT: u32 = 24;
 
 pub struct Sender {
     queue: Queue,
     held: Held,
+    /// Pieces that the device reads in place: the token of their frame, and their address.
+    tails: VecDeque<(u32, usize)>,
     /// Is the stack waiting for a free buffer?
     is_awaited: bool,
 }
@@ -27,50 +38,91 @@ impl Sender {
         Ok(Self {
             held: Held::new(usize::from(queue.size())),
             queue,
+            tails: VecDeque::new(),
             is_awaited: false,
         })
     }
 
-    /// Adds a frame; false if there is no room, and the buffer is freed.
-    pub fn send(
-        &mut self,
-        mut frame: Frame,
-        offload: Offload,
-        frames: &mut Frames,
-    ) -> Result<bool, ProtocolError> {
-        if self.queue.space() == 0 {
-            self.reclaim(frames)?;
+    pub const fn is_full(&self) -> bool {
+        self.queue.space() == 0
+    }
+
+    /// Would half of the queue stay free for other frames?
+    pub fn can_gather(&self, tail: &[&[u8]]) -> bool {
+        let spare = self.queue.space().saturating_sub(self.queue.size() / 2);
+        tail.len() < PIECES_MAX.min(spare.into())
+            && tail
+                .iter()
+                .all(|it| !it.is_empty() && device_address_of(it).is_some())
+    }
+
+    /// Adds a frame, of the port or of another owner, unless there is no room.
+    #[inline]
+    pub fn send(&mut self, frame: Frame, owner: Option<u8>) -> Result<(), Frame> {
+        let marks = owner.map_or(0, |owner| u32::from(owner) << OWNER_SHIFT | BORROWED);
+        self.add(frame, &mut [Piece::default()], marks).map(|_| ())
+    }
+
+    pub fn send_gathered(&mut self, headers: Frame, tail: &[&[u8]]) -> Result<(), Frame> {
+        let mut pieces = [Piece::default(); PIECES_MAX];
+        for (index, bytes) in tail.iter().enumerate() {
+            let Some((piece, address)) = pieces.get_mut(index + 1).zip(device_address_of(bytes))
+            else {
+                return Err(headers);
+            };
+            (piece.device_address, piece.bytes) = (address, bytes.len() as u32);
         }
-        let window = frame.window();
-        let start = window.start.checked_sub(header::BYTES);
-        let place = start.and_then(|start| {
-            let header = frame.buffer_mut().bytes_mut().get_mut(start..)?;
-            header::emit(header.first_chunk_mut()?, offload);
-            Some(start)
-        });
-        let buffer = frame.into_buffer();
-        let (Some(start), true) = (place, self.queue.space() > 0) else {
-            frames.put(buffer);
-            return Ok(false);
+        let token = self.add(headers, &mut pieces[..=tail.len()], GATHERED)?;
+        self.tails
+            .extend(tail.iter().map(|it| (token, it.as_ptr().addr())));
+        Ok(())
+    }
+
+    /// The frame becomes the first of the pieces.
+    #[inline]
+    fn add(&mut self, mut frame: Frame, pieces: &mut [Piece], marks: u32) -> Result<u32, Frame> {
+        let (window, offload) = (frame.window(), frame.pending);
+        let front = frame.buffer_mut().bytes_mut()[..window.start].last_chunk_mut();
+        let Some(front) = front.filter(|_| usize::from(self.queue.space()) >= pieces.len()) else {
+            return Err(frame);
         };
-        let piece = Piece {
+        header::emit(front, offload);
+        let (buffer, start) = (frame.into_buffer(), window.start - header::BYTES);
+        pieces[0] = Piece {
             device_address: buffer.device_address() + start as u64,
             bytes: (window.end - start) as u32,
         };
-        let token = match self.held.keep(buffer) {
-            Ok(token) => token,
-            Err(buffer) => {
-                frames.put(buffer);
-                return Ok(false);
-            }
+        let token = marks
+            | self
+                .held
+                .keep(buffer)
+                .map_err(|it| Frame::new(it, window))?;
+        let added = self.queue.add(pieces, &[], token);
+        crate::invariant!(added.is_ok(), "a queue with space refuses a frame");
+        Ok(token)
+    }
+
+    /// The device does not need the memory of a frame any more.
+    #[inline]
+    fn release(&mut self, token: u32, frames: &mut Frames) {
+        let Some(buffer) = self.held.give_up(token % BORROWED) else {
+            return;
         };
-        if self.queue.add(&[piece], &[], token).is_ok() {
-            return Ok(true);
+        if token & BORROWED != 0 {
+            let owner = (token >> OWNER_SHIFT) as u8;
+            return frames.borrowed.push((owner, Frame::new(buffer, 0..0)));
         }
-        if let Some(buffer) = self.held.give_up(token) {
-            frames.put(buffer);
+        frames.put(buffer);
+        if token & GATHERED != 0 {
+            let first = self.tails.iter().take_while(|it| it.0 != token).count();
+            let count = self
+                .tails
+                .range(first..)
+                .take_while(|it| it.0 == token)
+                .count();
+            let read = self.tails.drain(first..first + count);
+            frames.gathered.extend(read.map(|(_, address)| address));
         }
-        Ok(false)
     }
 
     /// Publishes all added frames and notifies the device.
@@ -81,9 +133,7 @@ impl Sender {
     /// Reclaims the buffers of sent frames.
     pub fn reclaim(&mut self, frames: &mut Frames) -> Result<(), ProtocolError> {
         while let Some(used) = self.queue.pop()? {
-            if let Some(buffer) = self.held.give_up(used.token) {
-                frames.put(buffer);
-            }
+            self.release(used.token, frames);
         }
         Ok(())
     }
@@ -108,9 +158,7 @@ impl Sender {
     /// Takes all buffers back from a device that cannot reach them any more.
     pub fn drain(&mut self, frames: &mut Frames) {
         while let Some(token) = self.queue.drain() {
-            if let Some(buffer) = self.held.give_up(token) {
-                frames.put(buffer);
-            }
+            self.release(token, frames);
         }
     }
 

@@ -1,5 +1,6 @@
 //! The negotiated features and configuration of a network card.
 
+use crate::base::network_port::OffloadView;
 use crate::drivers::virtio::features::EVENT_INDEX;
 use crate::drivers::virtio::negotiation::negotiate;
 use crate::drivers::virtio::protocol_error::ProtocolError;
@@ -14,6 +15,22 @@ const GUEST_TSO6: u64 = 1 << 8;
 const HOST_TSO4: u64 = 1 << 11;
 const HOST_TSO6: u64 = 1 << 12;
 const STATUS: u64 = 1 << 16;
+const QUEUE_PAIRS: u64 = 1 << 22;
+const HOST_USO: u64 = 1 << 56;
+const RSS: u64 = 1 << 60;
+
+const NO_ROOM: &str = "needs checksum offload and memory for buffers of 64 KiB";
+const ONE_CORE: &str = "one core serves all cards";
+/// Each offload with its features, and why it may be unused though it is offered.
+const OFFLOADS: [(&str, u64, &str); 7] = [
+    ("send checksum", CHECKSUM, ""),
+    ("receive checksum", GUEST_CHECKSUM, ""),
+    ("TSO", HOST_TSO4 | HOST_TSO6, NO_ROOM),
+    ("LRO", GUEST_TSO4 | GUEST_TSO6, NO_ROOM),
+    ("UDP segmentation", HOST_USO, "no test covers it"),
+    ("queue pairs", QUEUE_PAIRS, ONE_CORE),
+    ("RSS", RSS, ONE_CORE),
+];
 
 const MAC_AT: usize = 0;
 const STATUS_AT: usize = 6;
@@ -28,6 +45,7 @@ const LARGEST_MTU: usize = 65_535;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Settings {
+    offered: u64,
     features: u64,
     pub hardware_address: [u8; 6],
     pub mtu: usize,
@@ -76,11 +94,26 @@ impl Settings {
             }));
         }
         Ok(Self {
+            offered,
             features,
             hardware_address,
             mtu,
             is_link_up: features & STATUS == 0 || status & LINK_UP != 0,
         })
+    }
+
+    pub fn visit_offloads(&self, sends_large: bool, visit: &mut dyn FnMut(&OffloadView)) {
+        for (name, features, reason) in OFFLOADS {
+            let is_offered = self.offered & features != 0;
+            let is_used =
+                self.features & features != 0 && (sends_large || features & HOST_TSO4 == 0);
+            let reason = if is_offered { reason } else { "not offered" };
+            visit(&OffloadView {
+                name,
+                is_offered,
+                unused_because: (!is_used).then_some(reason),
+            });
+        }
     }
 
     const fn has(&self, features: u64) -> bool {

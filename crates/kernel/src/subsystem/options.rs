@@ -5,6 +5,7 @@ use crate::subsystem::{Failure, shown};
 /// An option: its name, what it expects, and what takes its value.
 pub struct Choice<T> {
     pub name: &'static str,
+    /// Empty for a flag, which has no value.
     pub expected: &'static str,
     pub set: fn(&mut T, &str) -> Option<()>,
 }
@@ -31,9 +32,12 @@ pub fn read<T>(words: &[&str], choices: &[&[Choice<T>]], settings: &mut T) -> Re
                 names.join(", ")
             )));
         };
-        let value = words
-            .next()
-            .ok_or_else(|| Failure::malformed(format_args!("{name} needs a value")))?;
+        let value = match choice.expected {
+            "" => Some(&""),
+            _ => words.next(),
+        };
+        let value =
+            value.ok_or_else(|| Failure::malformed(format_args!("{name} needs a value")))?;
         (choice.set)(settings, value).ok_or_else(|| {
             let (value, expected) = (shown(value), choice.expected);
             Failure::malformed(format_args!(
@@ -47,8 +51,29 @@ pub fn read<T>(words: &[&str], choices: &[&[Choice<T>]], settings: &mut T) -> Re
 /// Offers the names of options where one may stand.
 pub fn offer<T>(words: &[&str], choices: &[&[Choice<T>]], offer: &mut dyn FnMut(&'static str)) {
     let choices = choices.iter().copied().flatten();
-    let is_name = |word: &&str| choices.clone().any(|choice| choice.name == *word);
+    let is_name = |word: &&str| {
+        choices
+            .clone()
+            .any(|it| it.name == *word && !it.expected.is_empty())
+    };
     if !words.last().is_some_and(is_name) {
         choices.for_each(|choice| offer(choice.name));
     }
 }
+
+/// A list of options: the name, what it expects, and what it does; `?` refuses the value.
+macro_rules! choices {
+    ($settings:ident, $word:ident; $( $name:literal $expected:expr => $set:expr; )+) => {
+        &[$( $crate::subsystem::options::Choice {
+            name: $name,
+            expected: $expected,
+            set: |$settings, $word| {
+                // Flags do not look at it.
+                let _ = $word;
+                $set;
+                Some(())
+            },
+        }, )+]
+    };
+}
+pub(crate) use choices;

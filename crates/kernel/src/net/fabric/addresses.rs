@@ -1,0 +1,53 @@
+//! The hardware addresses that a switch has learned at its uplinks.
+//!
+//! Limits: `PORT_ADDRESSES_MAX` for each uplink. Nothing is evicted, so a flood of new addresses
+//! takes nothing from the known ones.
+
+use super::PORT_ADDRESSES_MAX;
+use super::headers::Mac;
+use super::port::Attachment;
+use super::switch::{UPLINKS, uplink_of};
+use crate::base::time::Instant;
+use alloc::collections::BTreeMap;
+
+#[derive(Default)]
+pub struct AddressTable {
+    /// By VLAN and address: where and when it was last seen.
+    pub all: BTreeMap<(u16, Mac), (Attachment, Instant)>,
+    pub counts: [usize; UPLINKS],
+    pub refused: u64,
+}
+
+impl AddressTable {
+    /// Says whether the address was somewhere else before.
+    pub fn learn(&mut self, now: Instant, key: (u16, Mac), at: Attachment) -> bool {
+        let has_moved = match self.all.get_mut(&key) {
+            Some((known, seen)) if *known == at => {
+                *seen = now;
+                return false;
+            }
+            Some((known, _)) => {
+                self.counts[uplink_of(known.index())] -= 1;
+                self.all.remove(&key);
+                true
+            }
+            None => false,
+        };
+        let count = &mut self.counts[uplink_of(at.index())];
+        if *count < PORT_ADDRESSES_MAX {
+            *count += 1;
+            self.all.insert(key, (at, now));
+        } else {
+            self.refused += 1;
+        }
+        has_moved
+    }
+
+    pub fn forget(&mut self, is_stale: impl Fn(Attachment, Instant) -> bool) {
+        self.all.retain(|_, (at, seen)| {
+            let is_stale = is_stale(*at, *seen);
+            self.counts[uplink_of(at.index())] -= usize::from(is_stale);
+            !is_stale
+        });
+    }
+}

@@ -1,0 +1,189 @@
+//! `netio bench`: times the data path between two cards that are only memory.
+
+use super::headers::{Headers, Mac};
+use super::junction::BufferPool;
+use super::packet::Packet;
+use super::path::{BATCH, Path};
+use super::port::{Attachment, PortKind};
+use super::queues::Dequeued;
+use super::rewrite::{set_hardware, write_datagram_head};
+use super::switch::{NetworkState, Switch};
+use super::{Fabric, port::SwitchPort};
+use crate::base::network_port::{Frame, NetworkPort, Offload, PortCounters, PortFacts};
+use crate::base::report::Report;
+use crate::base::time::{Clock, Duration};
+use crate::net::network::Network;
+use crate::net::ports::Ports;
+use crate::subsystem::Around;
+use alloc::boxed::Box;
+use alloc::vec::Vec;
+use core::hint::black_box;
+use core::net::{Ipv4Addr, SocketAddrV4};
+
+const ROUNDS: usize = 33;
+const FRAME_BYTES: usize = 1514;
+const SENDER: Mac = Mac(0x0200_0000_0001);
+const RECEIVER: Mac = Mac(0x0200_0000_0002);
+
+/// Both cards: what is sent comes home and is received again.
+#[derive(Default)]
+struct Loop {
+    ready: Vec<Frame>,
+    sent: Vec<(u8, Frame)>,
+    counters: PortCounters,
+}
+
+impl NetworkPort for Loop {
+    fn facts(&self) -> PortFacts {
+        PortFacts {
+            name: "loop",
+            hardware_address: [0; 6],
+            is_link_up: true,
+            mtu: 1500,
+            completes_checksums: false,
+            segments_bytes_max: 0,
+        }
+    }
+
+    fn receive(&mut self) -> Option<Frame> {
+        self.ready.pop()
+    }
+
+    fn recycle(&mut self, frame: Frame) {
+        self.ready.push(frame);
+    }
+
+    fn take_frame(&mut self, _: usize) -> Option<Frame> {
+        None
+    }
+
+    fn transmit(&mut self, frame: Frame, _: Offload) {
+        self.recycle(frame);
+    }
+
+    fn transmit_borrowed(&mut self, frame: Frame, owner: u8) -> Result<(), Frame> {
+        self.counters.sent_frames += 1;
+        self.sent.push((owner, frame));
+        Ok(())
+    }
+
+    fn return_borrowed(&mut self, returned: &mut Vec<(u8, Frame)>) {
+        returned.append(&mut self.sent);
+    }
+
+    fn flush(&mut self) {}
+
+    fn counters(&self) -> PortCounters {
+        self.counters
+    }
+}
+
+impl Ports for Loop {
+    fn port(&mut self, index: usize) -> Option<&mut dyn NetworkPort> {
+        (index < 2).then_some(self as &mut dyn NetworkPort)
+    }
+}
+
+/// The median time of a batch for each of its packets; `None` if the clock stands still.
+fn time(clock: &Clock, mut batch: impl FnMut()) -> Option<Duration> {
+    let mut times = [(); ROUNDS].map(|()| {
+        let start = clock();
+        batch();
+        clock().since(start).as_nanos() / BATCH as u64
+    });
+    times.sort_unstable();
+    Some(times[ROUNDS / 2])
+        .filter(|it| *it > 0)
+        .map(Duration::from_nanos)
+}
+
+fn bridge(around: &Around) -> Box<Fabric> {
+    let mut fabric = Box::new(Fabric::new(0, around.machine.watch(), 0));
+    let mut switch = Switch::new("bench", NetworkState::Active);
+    switch
+        .addresses
+        .learn(around.now(), (1, RECEIVER), Attachment::at(1));
+    fabric.switches.push(switch);
+    fabric.ports[..2].fill_with(|| SwitchPort {
+        network: Some(0),
+        is_up: true,
+        ..SwitchPort::new(PortKind::Card, "loop")
+    });
+    fabric
+}
+
+/// Times parsing, the look-up, and a way through the queues.
+fn time_steps(
+    clock: &Clock,
+    fabric: &mut Fabric,
+    frames: &mut Vec<Frame>,
+) -> [Option<Duration>; 3] {
+    let (mut keys, now) = (Vec::with_capacity(BATCH), clock());
+    let parse = time(clock, || {
+        keys.clear();
+        keys.extend(black_box(&*frames).iter().filter_map(|frame| {
+            let mut headers = Headers::default();
+            headers
+                .read(Attachment::at(0), frame)
+                .ok()
+                .map(|()| headers.key)
+        }));
+    });
+    let look_up = time(clock, || {
+        for key in &keys {
+            let tag = fabric.flows.find(key);
+            black_box(fabric.flows.on_packet(now, tag, FRAME_BYTES));
+        }
+    });
+    let (queues, store) = (&mut fabric.ports[1].queues, &mut fabric.store);
+    let queue = time(clock, || {
+        for frame in frames.drain(..) {
+            let pushed = queues.push(store, Packet::new(0, frame));
+            crate::invariant!(pushed.is_ok(), "an empty store has no room for a batch");
+        }
+        while let Some(Dequeued::Send(packet)) = queues.pop(now, store) {
+            frames.push(packet.frame);
+        }
+    });
+    [parse, look_up, queue]
+}
+
+/// `None` without memory for the frames.
+pub fn run(network: &mut Network, around: &mut Around, report: &mut Report) -> Option<()> {
+    let (mut pool, mut cards) = (BufferPool::default(), Loop::default());
+    // RFC 2544 reserves these addresses.
+    let end = |host, port| SocketAddrV4::new(Ipv4Addr::new(198, 18, 0, host), port);
+    cards.ready.extend((0..BATCH as u16).map_while(|flow| {
+        let mut frame = pool.take(FRAME_BYTES)?;
+        set_hardware(frame.bytes_mut(), SENDER, RECEIVER);
+        write_datagram_head(frame.bytes_mut(), end(1, 1024 + flow), end(2, 9));
+        Some(frame)
+    }));
+    let measured = (cards.ready.len() == BATCH).then(|| {
+        let (clock, now, mut fabric) = (around.machine.watch(), around.now(), bridge(around));
+        // The node's own frames must not take this path.
+        let own = core::mem::take(&mut network.stack.junction.waiting);
+        let mut path = Path {
+            fabric: &mut fabric,
+            inlet: network.inlet(now, &mut cards, &mut around.handlers),
+            now,
+        };
+        let whole = time(&clock, || _ = path.receive_batch(0));
+        network.stack.junction.waiting = own;
+        let [parse, look_up, queue] = time_steps(&clock, &mut fabric, &mut cards.ready);
+        let forwarded = cards.counters.sent_frames;
+        report
+            .fields("per packet")
+            .value("parse_ns", parse)
+            .value("look_up_ns", look_up)
+            .value("queue_ns", queue)
+            .value("port_to_port_ns", whole.filter(|_| forwarded > 0))
+            .value(
+                "copied_bytes",
+                (forwarded > 0).then(|| fabric.counters.copied_bytes.div_ceil(forwarded)),
+            )
+            .count("forwarded", forwarded);
+    });
+    cards.ready.into_iter().for_each(|it| pool.put(it));
+    measured
+}

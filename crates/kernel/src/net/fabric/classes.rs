@@ -1,0 +1,125 @@
+//! Classes of traffic, their queues, and the pace of a limited rate.
+
+use crate::base::time::{Duration, Instant};
+
+/// Queues of a port; higher ones go first. The classes have 1 to 6.
+pub const LANES: usize = 8;
+/// Frames for an address that the switch does not know.
+pub const UNKNOWN_LANE: u8 = 0;
+/// The spanning tree's messages, which no sender can crowd out.
+pub const SWITCH_LANE: u8 = 7;
+
+/// What each queue carries: its name, its DSCP (RFC 4594), and its priority in a VLAN tag.
+pub const LANE_MARKS: [(&str, u8, u8); LANES] = [
+    ("unknown address", 0, 0),
+    ("background", 8, 1),
+    ("standard", 0, 0),
+    ("interactive", 18, 3),
+    ("video", 34, 4),
+    ("voice", 46, 5),
+    ("control", 48, 6),
+    ("spanning tree", 56, 7),
+];
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Class {
+    Background = 1,
+    Standard,
+    Interactive,
+    Video,
+    Voice,
+    Control,
+}
+
+impl Class {
+    pub const ALL: [Self; 6] = [
+        Self::Control,
+        Self::Voice,
+        Self::Video,
+        Self::Interactive,
+        Self::Standard,
+        Self::Background,
+    ];
+
+    pub const fn of_dscp(dscp: u8) -> Self {
+        match dscp {
+            1 | 8..16 => Self::Background,
+            0..8 => Self::Standard,
+            16..24 => Self::Interactive,
+            24..40 => Self::Video,
+            40..48 => Self::Voice,
+            _ => Self::Control,
+        }
+    }
+
+    pub fn parse(word: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|it| it.name() == word)
+    }
+
+    #[inline]
+    pub const fn lane(self) -> u8 {
+        self as u8
+    }
+
+    pub const fn name(self) -> &'static str {
+        LANE_MARKS[self as usize].0
+    }
+
+    pub const fn dscp(self) -> u8 {
+        LANE_MARKS[self as usize].1
+    }
+}
+
+/// A tick that comes so much too late loses nothing of a rate.
+const CATCH_UP: Duration = Duration::from_millis(4);
+/// How far a sender may be ahead of its limit before frames are dropped.
+const BURST: Duration = Duration::from_millis(100);
+
+/// A rate. Unlike a token bucket it lets a frame of any size pass, and pays for it afterwards.
+#[derive(Clone, Copy, Default)]
+pub struct Pace {
+    /// `None` is unlimited; never 0.
+    pub bytes_per_s: Option<u64>,
+    paid_at_ns: u64,
+}
+
+impl Pace {
+    pub const fn new(bytes_per_s: Option<u64>) -> Self {
+        Self {
+            bytes_per_s,
+            paid_at_ns: 0,
+        }
+    }
+
+    #[inline]
+    pub fn time_of(&self, bytes: usize) -> Duration {
+        Duration::from_nanos(
+            self.bytes_per_s
+                .map_or(0, |rate| bytes as u64 * 1_000_000_000 / rate),
+        )
+    }
+
+    /// When no more than `debt_bytes` are unpaid.
+    #[inline]
+    pub fn ready_at(&self, debt_bytes: usize) -> Instant {
+        Instant::from_nanos(
+            self.paid_at_ns
+                .saturating_sub(self.time_of(debt_bytes).as_nanos()),
+        )
+    }
+
+    #[inline]
+    pub fn charge(&mut self, now: Instant, bytes: usize) {
+        let earliest = now.as_nanos().saturating_sub(CATCH_UP.as_nanos());
+        self.paid_at_ns = self.paid_at_ns.max(earliest) + self.time_of(bytes).as_nanos();
+    }
+
+    /// Charges for a frame that cannot wait, unless it is over the limit.
+    pub fn maybe_admit(&mut self, now: Instant, bytes: usize) -> bool {
+        let is_within = self.ready_at(0) <= now + BURST;
+        if is_within {
+            self.charge(now, bytes);
+        }
+        is_within
+    }
+}

@@ -1,0 +1,99 @@
+//! The commands `network` and `netio`, and what they share.
+
+pub mod netio;
+pub mod network;
+mod tables;
+
+use super::classes::Pace;
+use super::path::Path;
+use super::{CARDS, Fabric, ROUTED_CONNECTIONS_MAX};
+use crate::base::quantity::Quantity;
+use crate::base::report::{Report, Value};
+use crate::base::unit::Unit;
+use crate::net::network::Network;
+use crate::subsystem::{Around, Call, Failure, Then};
+use alloc::boxed::Box;
+use alloc::string::String;
+
+/// The heap that must be free for a fabric, a network or a mirror port.
+const NEEDED_BYTES: usize = 512 << 10;
+/// A connection takes about 150 bytes, so they get a seventh of the spare heap at most.
+const SPARE_BYTES_A_CONNECTION: usize = 1024;
+const NO_MEMORY: &str = "not enough free memory; see mem";
+const RATE: &str = "a rate such as 100mbit or 10MB/s, at least 8kbit; or none";
+
+fn check_memory(around: &Around) -> Result<(), &'static str> {
+    (around.spare_bytes() >= NEEDED_BYTES)
+        .then_some(())
+        .ok_or(NO_MEMORY)
+}
+
+/// Changes the fabric, which is made if there is none, and says what `work` says.
+fn configure(
+    around: &mut Around,
+    report: &mut Report,
+    work: impl FnOnce(&mut Path<'_>) -> Result<String, Failure>,
+) -> Result<Then, Failure> {
+    around.with(|network: &mut Network, around| {
+        if network.fabric.is_none() {
+            check_memory(around)?;
+            let connections =
+                ROUTED_CONNECTIONS_MAX.min(around.spare_bytes() / SPARE_BYTES_A_CONNECTION);
+            let seed = u64::from_le_bytes(around.seed());
+            network.fabric = Some(Box::new(Fabric::new(
+                seed,
+                around.machine.watch(),
+                connections,
+            )));
+        }
+        let said = network.on_path(
+            around.now(),
+            (&mut around.machine, &mut around.handlers),
+            |path| {
+                let said = work(path);
+                path.fabric.is_changed = true;
+                path.settle();
+                path.flush();
+                said
+            },
+        );
+        report.text("").line(said.ok_or(NO_MEMORY)??.as_str());
+        Ok(Then::Done)
+    })
+}
+
+/// The arguments that the row requires.
+fn words<'a, const N: usize>(call: &Call<'a>) -> [&'a str; N] {
+    core::array::from_fn(|index| call.text(index).unwrap_or_default())
+}
+
+fn parse_rate(word: &str) -> Option<Pace> {
+    if word == "none" {
+        return Some(Pace::default());
+    }
+    // `mbit` is to bits what `mb` is to bytes.
+    let (word, bits) = word.strip_suffix("it").map_or((word, 1), |it| (it, 8));
+    let rate = Quantity::parse(word, Unit::BytesPerSecond)?.whole()? / bits;
+    (rate >= 1000).then_some(Pace::new(Some(rate)))
+}
+
+fn fabric(around: &Around) -> Option<&Fabric> {
+    around.get::<Network>().fabric()
+}
+
+impl Fabric {
+    /// `eth0`, or `NETWORK/PORT`.
+    fn full_name(&self, index: usize) -> String {
+        let port = &self.ports[index];
+        match port.network.filter(|_| index >= CARDS) {
+            Some(network) => alloc::format!("{}/{}", self.switches[network].name, port.name),
+            None => port.name.clone(),
+        }
+    }
+}
+
+impl From<Pace> for Value<'_> {
+    fn from(pace: Pace) -> Self {
+        pace.bytes_per_s.map_or(Self::Text("none"), Self::Count)
+    }
+}

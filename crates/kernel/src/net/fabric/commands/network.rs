@@ -1,0 +1,383 @@
+//! `network`: creates virtual networks and changes them.
+
+use super::{RATE, check_memory, configure, parse_rate, tables, words};
+use crate::base::quantity::parse_span;
+use crate::base::report::Report;
+use crate::base::time::Duration;
+use crate::net::address::{Prefix, is_valid_source};
+use crate::net::fabric::PORT_FORWARDS_MAX;
+use crate::net::fabric::classes::Class;
+use crate::net::fabric::mirror::MirrorRing;
+use crate::net::fabric::path::Path;
+use crate::net::fabric::port::{PortKind, PortSettings};
+use crate::net::fabric::router::PortForward;
+use crate::net::fabric::setup::{NO_PORT, NetworkPlan, refuse_if};
+use crate::net::fabric::switch::NetworkState;
+use crate::net::packet::CLIENT_PORT_FIRST;
+use crate::net::packet::protocol::{TCP, UDP};
+use crate::subsystem::options::{self, Choice, choices};
+use crate::subsystem::*;
+use alloc::format;
+use alloc::vec::Vec;
+use core::net::{Ipv4Addr, SocketAddrV4};
+
+const NAME: Argument = required("NAME", Word::Text);
+const PORT: Argument = required("PORT", Word::Text);
+const OTHER: Argument = required("OTHER", Word::Text);
+const ADDRESS: Argument = required("ADDRESS", Word::Text);
+const PROTOCOL: Argument = required("PROTOCOL", Word::Keyword(&["tcp", "udp"]));
+const NUMBER: Argument = required(
+    "PORT",
+    Word::Number {
+        least: 1,
+        most: CLIENT_PORT_FIRST as u64 - 1,
+    },
+);
+pub(super) const ON_OR_OFF: Argument = required("STATE", Word::Keyword(&["on", "off"]));
+const PLAN: Argument = any_number_of(
+    "OPTION",
+    Word::Phrase(|words, offer| options::offer(words, &[PLAN_OPTIONS], offer)),
+);
+const SETTINGS: Argument = any_number_of(
+    "OPTION",
+    Word::Phrase(|words, offer| options::offer(words, &[PORT_OPTIONS], offer)),
+);
+
+pub const ROWS: Rows = &[command(
+    Group::Network,
+    "network",
+    "connect virtual machines and cards in virtual networks",
+    "network create web --nat is enough for most: machines with net=web get an address, a name, and a way out. Other options of create: --subnet PREFIX, --no-dhcp, --uplink CARD, --overlay VNI, --encrypt, --direct, --stp, --priority NUMBER, --ageing TIME, --limit RATE. Options of connect: --access VLAN, --trunk VLAN,VLAN, --native VLAN, --class CLASS, --limit RATE.",
+    actions! {
+        "list" [] "list the networks with their kind and state", LOOK, look(tables::networks);
+        "status" [] "show the networks and their ports", LOOK, look(tables::status);
+        "ports" [] "list the ports of all networks", LOOK, look(tables::ports);
+        "bridges" [] "list the hardware addresses that the switches have learned", LOOK, look(tables::addresses);
+        "vlans" [] "list the VLANs with their ports", LOOK, look(tables::vlans);
+        "stp" [] "show the spanning trees", LOOK, look(tables::trees);
+        "routes" [] "show between which networks packets are routed", LOOK, look(tables::routes);
+        "nat" [] "list port forwards and translated connections", LOOK, look(tables::translations);
+        "leases" [] "list the addresses and names that the networks have given out", LOOK, look(tables::leases);
+        "peers" [] "list the other machines of overlays", LOOK, look(tables::peers);
+        "create" [NAME, PLAN] "create a network", ADMINISTER, change(create);
+        "delete" [NAME] "delete a network once its last virtual machine is off", ADMINISTER, change(set_state);
+        "suspend" [NAME] "stop all traffic of a network", ADMINISTER, change(set_state);
+        "resume" [NAME] "let it flow again", ADMINISTER, change(set_state);
+        "connect" [NAME, PORT, SETTINGS] "connect a card, or set up the port of a virtual machine",
+            ADMINISTER, change(connect);
+        "disconnect" [NAME, PORT] "remove a port", ADMINISTER, change(disconnect);
+        "routes add" [NAME, OTHER] "route between a network and another one or a card", ADMINISTER, change(route);
+        "routes remove" [NAME, OTHER] "stop routing between them", ADMINISTER, change(route);
+        "nat add" [PROTOCOL, NUMBER, required("ADDRESS:PORT", Word::Text)]
+            "forward a port of eth0 to a host in a network", ADMINISTER, change(add_forward);
+        "nat remove" [PROTOCOL, NUMBER] "remove a port forward", ADMINISTER, change(remove_forward);
+        "peers add" [NAME, ADDRESS] "add a VXLAN peer that is no node of the cluster", ADMINISTER, change(peer);
+        "peers remove" [NAME, ADDRESS] "remove such a peer", ADMINISTER, change(peer);
+        "mirror" [NAME, ON_OR_OFF] "keep the newest frames for network capture", ADMINISTER, change(mirror);
+    },
+)];
+
+const PLAN_OPTIONS: &[Choice<NetworkPlan>] = choices! { plan, word;
+    "--nat" "" => plan.has_nat = true;
+    "--subnet" "an IPv4 network from /8 to /30, such as 10.88.0.0/24" => plan.subnet = Some(parse_subnet(word)?);
+    "--no-dhcp" "" => plan.lacks_dhcp = true;
+    "--uplink" "a card such as eth1" => plan.uplinks.push(word.into());
+    "--overlay" "a VNI from 1 to 16777215" => plan.vni = Some(word.parse().ok().filter(|it| (1..1 << 24).contains(it))?);
+    "--encrypt" "" => plan.is_sealed = true;
+    "--direct" "" => plan.is_direct = true;
+    "--stp" "" => plan.priority = plan.priority.or(Some(0x8000));
+    "--priority" "a multiple of 4096 up to 61440" =>
+        plan.priority = Some(word.parse().ok().filter(|it: &u16| it.is_multiple_of(4096))?);
+    "--ageing" "a time from 10s to 1d" => plan.ageing = Some(parse_span(word).filter(|it| AGEING.contains(it))?);
+    "--limit" RATE => plan.limit = parse_rate(word)?;
+};
+
+const AGEING: core::ops::RangeInclusive<Duration> =
+    Duration::from_secs(10)..=Duration::from_secs(86_400);
+const VLAN: &str = "a VLAN from 1 to 4094";
+
+const PORT_OPTIONS: &[Choice<PortSettings>] = choices! { port, word;
+    "--access" VLAN => (port.untagged, port.tagged) = (Some(parse_vlan(word)?), Vec::new());
+    "--trunk" "VLANs from 1 to 4094, such as 10,20" =>
+        (port.untagged, port.tagged) = (None, word.split(',').map(parse_vlan).collect::<Option<_>>()?);
+    "--native" "a VLAN from 1 to 4094; --trunk comes before it" =>
+        port.untagged = Some(parse_vlan(word).filter(|_| !port.tagged.is_empty())?);
+    "--class" "control, voice, video, interactive, standard, background, or dscp" =>
+        port.class = if word == "dscp" { None } else { Some(Class::parse(word)?) };
+    "--limit" RATE => port.limit = parse_rate(word)?;
+};
+
+fn parse_vlan(word: &str) -> Option<u16> {
+    word.parse().ok().filter(|it| (1..4095).contains(it))
+}
+
+fn parse_subnet(word: &str) -> Option<Prefix> {
+    let (address, length) = word.split_once('/')?;
+    let length = length.parse().ok().filter(|it| (8..=30).contains(it))?;
+    let subnet = Prefix::new(address.parse::<Ipv4Addr>().ok()?.into(), length);
+    (subnet == subnet.network() && is_valid_source(subnet.address)).then_some(subnet)
+}
+
+fn create(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
+    let [name] = words(call);
+    let mut plan = NetworkPlan {
+        node: around.boot().config.cluster.node,
+        ..NetworkPlan::default()
+    };
+    options::read(&call.arguments[1..], &[PLAN_OPTIONS], &mut plan)?;
+    check_memory(around)?;
+    configure(around, report, |path| {
+        let network = path.create(name, &plan)?;
+        Ok(match &path.fabric.switches[network].gateway {
+            Some(it) => format!(
+                "created network {name}: {}, gateway {}",
+                it.subnet, it.address
+            ),
+            None => format!("created network {name}"),
+        })
+    })
+}
+
+fn set_state(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
+    let [name] = words(call);
+    configure(around, report, |path| {
+        let network = path.fabric.find(name)?;
+        let is_used = path
+            .fabric
+            .members(network)
+            .any(|(_, it)| it.kind == PortKind::Workload && it.is_up);
+        let switch = &mut path.fabric.switches[network];
+        let mut named = path
+            .inlet
+            .out
+            .stack
+            .firewall
+            .rules()
+            .iter()
+            .filter_map(|it| it.rule.interface);
+        let said;
+        (switch.wanted, said) = match call.action.name {
+            "suspend" => (NetworkState::Suspended, format!("suspended network {name}")),
+            "resume" => (NetworkState::Active, format!("resumed network {name}")),
+            // The rule would apply to the next network that gets the interface's number.
+            _ if switch
+                .gateway
+                .as_ref()
+                .is_some_and(|own| named.any(|it| it == own.interface)) =>
+            {
+                return Err("a firewall rule names its interface; remove the rule first".into());
+            }
+            _ if is_used => (
+                NetworkState::Deactivating,
+                format!("network {name} will be deleted when its last virtual machine is off"),
+            ),
+            _ => (
+                NetworkState::Deactivating,
+                format!("deleted network {name}"),
+            ),
+        };
+        Ok(said)
+    })
+}
+
+fn connect(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
+    let [name, port] = words(call);
+    configure(around, report, |path| {
+        let network = path.fabric.find(name)?;
+        let known = path.fabric.port_named(network, port);
+        let mut settings = known
+            .map(|it| path.fabric.ports[it].settings.clone())
+            .unwrap_or_default();
+        options::read(&call.arguments[2..], &[PORT_OPTIONS], &mut settings)?;
+        path.connect(network, port, settings)?;
+        Ok(match (known, path.fabric.card(port)) {
+            (Some(_), _) => format!("changed port {port} of {name}"),
+            (_, Some(_)) => format!("connected {port} to {name}"),
+            _ => format!("reserved a port of {name} for virtual machine {port}"),
+        })
+    })
+}
+
+fn disconnect(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
+    let [name, port] = words(call);
+    configure(around, report, |path| {
+        let index = path
+            .fabric
+            .port_named(path.fabric.find(name)?, port)
+            .ok_or(NO_PORT)?;
+        let it = &path.fabric.ports[index];
+        refuse_if([
+            (
+                matches!(it.kind, PortKind::Gateway | PortKind::Tunnel),
+                "that port is part of the network",
+            ),
+            (
+                it.kind == PortKind::Workload && it.is_up,
+                "its virtual machine is running; stop it first",
+            ),
+        ])?;
+        path.release_port(index);
+        Ok(format!("disconnected {port} from {name}"))
+    })
+}
+
+fn gateway_interface(path: &Path<'_>, name: &str) -> Result<usize, &'static str> {
+    let gateway = path.fabric.switches[path.fabric.find(name)?]
+        .gateway
+        .as_ref();
+    Ok(gateway
+        .ok_or("only a network with a subnet can be routed")?
+        .interface)
+}
+
+fn route(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
+    let [name, other] = words(call);
+    configure(around, report, |path| {
+        let one = gateway_interface(path, name)?;
+        let card = path.fabric.card(other).and_then(|it| path.interface_of(it));
+        let two = card.map_or_else(|| gateway_interface(path, other), Ok)?;
+        let ordered = |one: usize, two: usize| (one.min(two), one.max(two));
+        let (pair, fabric) = (ordered(one, two), &mut *path.fabric);
+        let is_known = fabric.routes.contains(&pair);
+        if call.action.name == "routes add" {
+            refuse_if([(one == two || is_known, "they reach each other already")])?;
+            fabric.routes.push(pair);
+            return Ok(format!("routing between {name} and {other}"));
+        }
+        refuse_if([(!is_known, "no such route; see network routes")])?;
+        fabric.routes.retain(|it| *it != pair);
+        fabric
+            .connections
+            .close_all(|arrives, it| ordered(arrives.0.into(), it.leaves.0.into()) == pair);
+        Ok(format!("removed the route between {name} and {other}"))
+    })
+}
+
+fn forwarded_port(call: &Call<'_>) -> (u8, u16) {
+    (
+        if call.text(0) == Some("tcp") {
+            TCP
+        } else {
+            UDP
+        },
+        call.number(1).unwrap_or_default() as u16,
+    )
+}
+
+fn add_forward(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
+    let ([name, _, to], (protocol, port)) = (words(call), forwarded_port(call));
+    let to = to.parse().ok().filter(|it: &SocketAddrV4| it.port() != 0);
+    let to = to.ok_or_else(|| {
+        Failure::malformed(format_args!(
+            "invalid address \"{}\"; expected one such as 10.88.0.2:80",
+            call.shown(2)
+        ))
+    })?;
+    configure(around, report, |path| {
+        let is_inside = path
+            .leg_to(*to.ip(), None)
+            .is_some_and(|it| path.fabric.gateway_at(it.interface).is_some());
+        let (forwards, firewall) = (&mut path.fabric.forwards, &path.inlet.out.stack.firewall);
+        refuse_if([
+            (
+                !is_inside,
+                "that address is no host of a network; see network list",
+            ),
+            (
+                firewall
+                    .offers()
+                    .any(|it| (it.protocol, it.port) == (protocol, port)),
+                "the node listens on that port; see net sockets",
+            ),
+            (
+                forwards
+                    .iter()
+                    .any(|it| (it.protocol, it.port) == (protocol, port)),
+                "that port is forwarded already; see network nat",
+            ),
+            (
+                forwards.len() == PORT_FORWARDS_MAX,
+                "too many port forwards; remove one",
+            ),
+        ])?;
+        forwards.push(PortForward { protocol, port, to });
+        Ok(format!("forwarding {name} port {port} to {to}"))
+    })
+}
+
+fn remove_forward(
+    call: &Call<'_>,
+    around: &mut Around,
+    report: &mut Report,
+) -> Result<Then, Failure> {
+    let wanted = forwarded_port(call);
+    configure(around, report, |path| {
+        let index = path
+            .fabric
+            .forwards
+            .iter()
+            .position(|it| (it.protocol, it.port) == wanted);
+        let old = path
+            .fabric
+            .forwards
+            .remove(index.ok_or("that port is not forwarded; see network nat")?);
+        path.fabric.connections.close_all(|(_, ends), it| {
+            (ends.protocol, ends.to.port()) == wanted && it.leaves.1.to == old.to
+        });
+        Ok(format!("removed the forward of port {}", old.port))
+    })
+}
+
+fn peer(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
+    let [name, address] = words(call);
+    let address = address
+        .parse()
+        .ok()
+        .filter(|it: &Ipv4Addr| is_valid_source((*it).into()));
+    let address = address.ok_or_else(|| {
+        Failure::malformed(format_args!(
+            "invalid address \"{}\"; expected the IPv4 address of a host",
+            call.shown(1)
+        ))
+    })?;
+    configure(around, report, |path| {
+        let network = path.fabric.find(name)?;
+        let tunnel = path.fabric.switches[network]
+            .tunnel
+            .as_mut()
+            .ok_or("that network is no overlay")?;
+        refuse_if([(
+            tunnel.is_sealed,
+            "the peers of an encrypted overlay are the nodes of the cluster",
+        )])?;
+        if call.action.name == "peers add" {
+            tunnel
+                .add_peer(address, None)
+                .ok_or("the overlay has too many peers; remove one")?;
+            return Ok(format!("added peer {address} to {name}"));
+        }
+        let (own, is_known) = (
+            tunnel.vni,
+            tunnel
+                .peers
+                .values()
+                .any(|it| it.address == address && it.node.is_none()),
+        );
+        refuse_if([(!is_known, "no such peer was added; see network peers")])?;
+        path.fabric
+            .remove_peers(|vni, it| vni == own && it.address == address);
+        Ok(format!("removed peer {address} from {name}"))
+    })
+}
+
+fn mirror(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
+    let [name, state] = words(call);
+    let ring = (state == "on")
+        .then(|| check_memory(around).map(|()| MirrorRing::new()))
+        .transpose()?;
+    configure(around, report, |path| {
+        let network = path.fabric.find(name)?;
+        path.fabric.switches[network].mirror = ring;
+        Ok(format!("the mirror port of {name} is {state}"))
+    })
+}

@@ -1,0 +1,251 @@
+//! What `network` shows.
+
+use super::fabric;
+use crate::base::report::Report;
+use crate::net::fabric::headers::Mac;
+use crate::net::fabric::port::SwitchPort;
+use crate::net::fabric::switch::{Switch, uplink_of};
+use crate::net::fabric::{Fabric, classes::Class};
+use crate::net::firewall::protocol_name;
+use crate::net::network::Network;
+use crate::subsystem::{Around, Call, Failure};
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+
+fn switches(around: &Around) -> impl Iterator<Item = (&Fabric, usize, &Switch)> {
+    fabric(around).into_iter().flat_map(|fabric| {
+        fabric
+            .networks()
+            .map(move |(index, it)| (fabric, index, it))
+    })
+}
+
+/// With commas; a dash if there is nothing.
+fn list<T: ToString>(items: impl IntoIterator<Item = T>) -> String {
+    let words: Vec<_> = items.into_iter().map(|it| it.to_string()).collect();
+    if words.is_empty() {
+        "-".into()
+    } else {
+        words.join(",")
+    }
+}
+
+pub fn networks(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
+    let mut table = report.table(
+        "networks",
+        columns![name kind state subnet nat vni mtu ports limit_bytes_per_s],
+    );
+    let Some(fabric) = fabric(around) else {
+        return Ok(());
+    };
+    for (index, it) in fabric
+        .switches
+        .iter()
+        .enumerate()
+        .filter(|(_, it)| !it.name.is_empty())
+    {
+        let kind = if it.exists() {
+            fabric.kind_of(index)
+        } else {
+            "-"
+        };
+        let gateway = it.gateway.as_ref();
+        let (subnet, vni) = (
+            list(gateway.map(|it| it.subnet)),
+            list(it.tunnel.as_ref().map(|it| it.vni)),
+        );
+        table.row(cells! {
+            &*it.name, kind, fabric.state_of(index).name(), &*subnet, gateway.is_some_and(|it| it.has_nat),
+            &*vni, it.mtu(), fabric.port_count(index), it.limit
+        });
+    }
+    Ok(())
+}
+
+pub fn status(call: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
+    networks(call, around, report)?;
+    ports(call, around, report)
+}
+
+pub fn ports(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
+    let mut table = report.table(
+        "ports",
+        columns![network port kind state class limit_bytes_per_s received sent dropped],
+    );
+    for (fabric, network, switch) in switches(around) {
+        for (index, it) in fabric.members(network) {
+            let state = if it.is_up {
+                fabric.port_state(index).name()
+            } else {
+                "down"
+            };
+            table.row(cells! {
+                &*switch.name, &*it.name, it.kind.name(), state, it.settings.class.map_or("dscp", Class::name),
+                it.settings.limit, it.received, it.sent, it.dropped
+            });
+        }
+    }
+    Ok(())
+}
+
+pub fn addresses(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
+    let mut table = report.table(
+        "addresses",
+        columns![network vlan hardware port peer age_ns],
+    );
+    for (fabric, _, switch) in switches(around) {
+        for ((vlan, hardware), (at, seen)) in &switch.addresses.all {
+            let tunnel = switch.tunnel.as_ref().filter(|it| it.port == at.index());
+            let peer = list(
+                tunnel
+                    .and_then(|it| it.peers.get(&at.peer))
+                    .map(|it| it.address),
+            );
+            table.row(cells! {
+                &*switch.name, u32::from(*vlan), format_args!("{hardware}"), &*fabric.ports[at.index()].name,
+                &*peer, around.now().since(*seen)
+            });
+        }
+    }
+    Ok(())
+}
+
+pub fn vlans(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
+    let mut table = report.table("vlans", columns![network vlan untagged tagged]);
+    for (fabric, network, switch) in switches(around).filter(|(_, _, it)| !it.is_direct) {
+        let ports = |has: &dyn Fn(&SwitchPort) -> bool| {
+            list(
+                fabric
+                    .members(network)
+                    .filter(|(_, it)| has(it))
+                    .map(|(_, it)| &it.name),
+            )
+        };
+        for vlan in fabric.vlans_of(network) {
+            let untagged = ports(&|it| it.settings.untagged == Some(vlan));
+            let tagged = ports(&|it| it.settings.tagged.contains(&vlan));
+            table.row(cells![&*switch.name, u32::from(vlan), &*untagged, &*tagged]);
+        }
+    }
+    Ok(())
+}
+
+pub fn trees(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
+    let trees = || {
+        switches(around).filter_map(|(fabric, network, it)| {
+            Some((fabric, network, &*it.name, it.tree.as_ref()?))
+        })
+    };
+    let mut table = report.table("trees", columns![network bridge root cost changes]);
+    for (_, _, name, tree) in trees() {
+        let [bridge, root] =
+            [tree.path.bridge, tree.path.root].map(|it| format!("{:04x}.{}", it >> 48, Mac(it)));
+        table.row(cells![name, &*bridge, &*root, tree.path.cost, tree.changes]);
+    }
+    let mut table = report.table("ports", columns![network port role state neighbour]);
+    for (fabric, network, name, tree) in trees() {
+        for (index, port) in fabric.members(network).filter(|(_, it)| it.is_uplink()) {
+            let it = &tree.ports[uplink_of(index)];
+            let neighbour = it.is_rapid.map_or(
+                "none",
+                |is_rapid| if is_rapid { "rapid" } else { "classic" },
+            );
+            table.row(cells![
+                name,
+                &*port.name,
+                it.role.name(),
+                it.state.name(),
+                neighbour
+            ]);
+        }
+    }
+    Ok(())
+}
+
+pub fn routes(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
+    let name = |index| {
+        around
+            .get::<Network>()
+            .stack
+            .interfaces
+            .get(index)
+            .map(|it| it.name.as_str())
+    };
+    let mut table = report.table("routes", columns![from to how]);
+    for (one, other) in fabric(around).into_iter().flat_map(|it| &it.routes) {
+        table.row(cells![name(*one), name(*other), "both ways"]);
+    }
+    for (_, _, it) in
+        switches(around).filter(|(_, _, it)| it.gateway.as_ref().is_some_and(|it| it.has_nat))
+    {
+        table.row(cells![&*it.name, "eth0", "nat"]);
+    }
+    Ok(())
+}
+
+pub fn translations(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
+    let mut table = report.table("forwards", columns![protocol port to]);
+    for it in fabric(around).into_iter().flat_map(|it| &it.forwards) {
+        table.row(cells![
+            protocol_name(it.protocol),
+            u32::from(it.port),
+            format_args!("{}", it.to)
+        ]);
+    }
+    let mut table = report.table(
+        "connections",
+        columns![protocol from to new_from new_to expires_in_ns],
+    );
+    let all = fabric(around)
+        .into_iter()
+        .flat_map(|it| &it.connections.all);
+    for ((_, old), it) in all.filter(|((_, old), it)| *old != it.leaves.1) {
+        let new = it.leaves.1;
+        table.row(cells! {
+            protocol_name(old.protocol), format_args!("{}", old.from), format_args!("{}", old.to),
+            format_args!("{}", new.from), format_args!("{}", new.to), it.expires.since(around.now())
+        });
+    }
+    Ok(())
+}
+
+pub fn leases(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
+    let mut table = report.table(
+        "leases",
+        columns![network address hardware name expires_in_ns],
+    );
+    for (_, _, switch) in switches(around) {
+        let all = switch
+            .gateway
+            .iter()
+            .flat_map(|it| &it.leases)
+            .flat_map(|it| &it.all);
+        for (address, it) in all.filter(|(_, it)| it.is_bound) {
+            table.row(cells! {
+                &*switch.name, format_args!("{address}"), format_args!("{}", it.hardware), &*it.name,
+                it.expires.since(around.now())
+            });
+        }
+    }
+    Ok(())
+}
+
+pub fn peers(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
+    let mut table = report.table(
+        "peers",
+        columns![network address node encrypted announced_hosts],
+    );
+    for (_, _, switch) in switches(around) {
+        for it in switch.tunnel.iter().flat_map(|it| it.peers.values()) {
+            table.row(cells![
+                &*switch.name,
+                format_args!("{}", it.address),
+                &*list(it.node),
+                it.seal.is_some(),
+                it.hosts.len()
+            ]);
+        }
+    }
+    Ok(())
+}

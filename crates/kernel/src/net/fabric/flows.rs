@@ -1,0 +1,171 @@
+//! The flow cache: a verdict is decided once, and then looked up.
+//!
+//! A verdict lasts a second. Deciding it again keeps addresses, connections and neighbours
+//! fresh, so that cached packets touch none of their tables.
+//! Invariant: no verdict outlives `invalidate`; a busy flow never loses its slot to a new one.
+
+use super::CACHED_FLOWS_MAX;
+use super::decide::FlowVerdict;
+use super::headers::FrameKey;
+use crate::base::time::{Duration, Instant};
+use crate::net::firewall::Hash;
+use alloc::vec::Vec;
+
+const VERDICT_LASTS: Duration = Duration::from_secs(1);
+const IDLE_AFTER: Duration = Duration::from_millis(250);
+const BUCKETS: usize = 4 * CACHED_FLOWS_MAX;
+const NO_SLOT: u16 = u16::MAX;
+
+/// Leads from a packet to its flow, if that is cached.
+#[derive(Clone, Copy)]
+pub struct FlowTag {
+    pub hash: u32,
+    slot: u16,
+}
+
+impl FlowTag {
+    pub const NONE: Self = Self {
+        hash: 0,
+        slot: NO_SLOT,
+    };
+}
+
+pub struct CachedFlow {
+    pub key: FrameKey,
+    hash: u32,
+    next: u16,
+    pub verdict: FlowVerdict,
+    epoch: u64,
+    until: Instant,
+    pub seen_at: Instant,
+    pub packets: u64,
+    pub bytes: u64,
+    /// Frames that have left, their time on the data path, and the longest.
+    pub sent: u64,
+    pub took: Duration,
+    pub longest: Duration,
+}
+
+pub struct FlowCache {
+    seed: Hash,
+    buckets: Vec<u16>,
+    pub all: Vec<CachedFlow>,
+    epoch: u64,
+    /// The next candidate for making room.
+    hand: usize,
+}
+
+impl FlowCache {
+    pub fn new(seed: Hash) -> Self {
+        Self {
+            seed,
+            buckets: alloc::vec![NO_SLOT; BUCKETS],
+            all: Vec::with_capacity(CACHED_FLOWS_MAX),
+            epoch: 0,
+            hand: 0,
+        }
+    }
+
+    pub const fn invalidate(&mut self) {
+        self.epoch += 1;
+    }
+
+    #[inline]
+    pub fn find(&self, key: &FrameKey) -> FlowTag {
+        let hash = key.hash(self.seed);
+        let mut slot = self.buckets[hash as usize % BUCKETS];
+        while let Some(flow) = self.all.get(usize::from(slot))
+            && (flow.hash != hash || flow.key != *key)
+        {
+            slot = flow.next;
+        }
+        FlowTag { hash, slot }
+    }
+
+    /// Counts a packet; returns the verdict if it still holds.
+    #[inline]
+    pub fn on_packet(&mut self, now: Instant, tag: FlowTag, bytes: usize) -> Option<&FlowVerdict> {
+        let flow = self.all.get_mut(usize::from(tag.slot))?;
+        flow.packets += 1;
+        flow.bytes += bytes as u64;
+        flow.seen_at = now;
+        (flow.epoch == self.epoch && now < flow.until).then_some(&flow.verdict)
+    }
+
+    #[inline]
+    pub fn on_sent(&mut self, tag: FlowTag, took: Duration) {
+        if let Some(flow) = self
+            .all
+            .get_mut(usize::from(tag.slot))
+            .filter(|it| it.hash == tag.hash)
+        {
+            flow.sent += 1;
+            flow.took = flow.took.plus(took);
+            flow.longest = flow.longest.max(took);
+        }
+    }
+
+    /// Keeps the verdict about a packet of so many bytes, if there is room.
+    pub fn remember(
+        &mut self,
+        now: Instant,
+        tag: &mut FlowTag,
+        (key, bytes): (&FrameKey, usize),
+        verdict: FlowVerdict,
+    ) {
+        let until = if verdict.is_once {
+            now
+        } else {
+            now + VERDICT_LASTS
+        };
+        if let Some(flow) = self.all.get_mut(usize::from(tag.slot)) {
+            (flow.verdict, flow.epoch, flow.until) = (verdict, self.epoch, until);
+            return;
+        }
+        let Some(slot) = self.make_room(now) else {
+            return;
+        };
+        tag.slot = slot as u16;
+        let flow = CachedFlow {
+            key: *key,
+            hash: tag.hash,
+            next: core::mem::replace(&mut self.buckets[tag.hash as usize % BUCKETS], tag.slot),
+            verdict,
+            epoch: self.epoch,
+            until,
+            seen_at: now,
+            packets: 1,
+            bytes: bytes as u64,
+            sent: 0,
+            took: Duration::ZERO,
+            longest: Duration::ZERO,
+        };
+        match self.all.get_mut(slot) {
+            Some(old) => *old = flow,
+            None => self.all.push(flow),
+        }
+    }
+
+    fn make_room(&mut self, now: Instant) -> Option<usize> {
+        if self.all.len() < CACHED_FLOWS_MAX {
+            return Some(self.all.len());
+        }
+        self.hand = (self.hand + 1) % CACHED_FLOWS_MAX;
+        let CachedFlow {
+            hash,
+            next,
+            seen_at,
+            ..
+        } = self.all[self.hand];
+        if now < seen_at + IDLE_AFTER {
+            return None;
+        }
+        let mut link = &mut self.buckets[hash as usize % BUCKETS];
+        while usize::from(*link) != self.hand {
+            let slot = usize::from(*link);
+            link = &mut self.all[slot].next;
+        }
+        *link = next;
+        Some(self.hand)
+    }
+}

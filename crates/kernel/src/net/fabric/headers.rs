@@ -1,0 +1,241 @@
+//! The headers of a frame, read once: all that a verdict may depend on.
+
+use super::connections::Ends;
+use super::loss::Loss;
+use super::port::Attachment;
+use crate::base::network_port::Frame;
+use crate::net::firewall::Hash;
+use crate::net::ip::IpHeader;
+use crate::net::packet::protocol::{ICMP, TCP, UDP};
+use core::fmt;
+use core::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddrV4};
+
+pub const IPV4: u16 = 0x0800;
+pub const IPV6: u16 = 0x86dd;
+pub const VLAN_TAG: u16 = 0x8100;
+const SERVICE_TAG: u16 = 0x88a8;
+pub const ETHERNET_BYTES: usize = 14;
+pub const TAG_BYTES: u8 = 4;
+pub const UDP_BYTES: usize = 8;
+
+pub const FIN: u8 = 1;
+pub const SYN: u8 = 2;
+pub const RST: u8 = 4;
+pub const ECHO_REPLY: u8 = 0;
+pub const ECHO_REQUEST: u8 = 8;
+
+/// A hardware address, in the lower 48 bits.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub struct Mac(pub u64);
+
+impl Mac {
+    pub const BROADCAST: Self = Self::of([0xff; 6]);
+
+    pub const fn of([a, b, c, d, e, f]: [u8; 6]) -> Self {
+        Self(u64::from_be_bytes([0, 0, a, b, c, d, e, f]))
+    }
+
+    pub const fn bytes(self) -> [u8; 6] {
+        let [_, _, bytes @ ..] = self.0.to_be_bytes();
+        bytes
+    }
+
+    pub const fn is_group(self) -> bool {
+        self.0 >> 40 & 1 == 1
+    }
+}
+
+impl fmt::Display for Mac {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let [first, rest @ ..] = self.bytes();
+        write!(out, "{first:02x}")?;
+        rest.iter().try_for_each(|byte| write!(out, ":{byte:02x}"))
+    }
+}
+
+/// Frames with the same key are one flow.
+#[derive(Clone, Copy, PartialEq, Eq, Default)]
+pub struct FrameKey {
+    /// An echo request has its identifier as the source's port, a reply as the destination's.
+    pub ports: [u16; 2],
+    pub origin: Attachment,
+    pub to: Mac,
+    pub from: Mac,
+    /// 0 without a tag.
+    pub vlan: u16,
+    pub ether_type: u16,
+    source: u128,
+    destination: u128,
+    pub protocol: u8,
+    pub dscp: u8,
+    pub is_fragment: bool,
+}
+
+impl FrameKey {
+    #[inline]
+    pub fn hash(&self, seed: Hash) -> u32 {
+        let fold = |address: u128| address as u64 ^ (address >> 64) as u64;
+        let rest = u64::from(self.vlan) << 24
+            | u64::from(self.origin.port) << 16
+            | u64::from(self.protocol) << 8
+            | u64::from(self.dscp);
+        let hash = seed
+            .word(self.to.0 | u64::from(self.ports[0]) << 48)
+            .word(self.from.0 | u64::from(self.ports[1]) << 48)
+            .word(fold(self.source) ^ rest << 28)
+            .word(fold(self.destination));
+        hash.place(1 << 32) as u32
+    }
+
+    /// Source and destination of an IP packet.
+    pub fn addresses(&self) -> Option<[IpAddr; 2]> {
+        let both = [self.source, self.destination];
+        match self.ether_type {
+            IPV4 => Some(both.map(|it| Ipv4Addr::from_bits(it as u32).into())),
+            IPV6 => Some(both.map(|it| Ipv6Addr::from_bits(it).into())),
+            _ => None,
+        }
+    }
+
+    /// Meaningful for IPv4 only.
+    pub fn ends(&self) -> Ends {
+        let end = |address: u128, port| SocketAddrV4::new((address as u32).into(), port);
+        Ends {
+            protocol: self.protocol,
+            from: end(self.source, self.ports[0]),
+            to: end(self.destination, self.ports[1]),
+        }
+    }
+
+    /// The destination's port of a whole UDP datagram over IPv4.
+    pub fn udp_port(&self) -> Option<u16> {
+        (self.ether_type == IPV4 && self.protocol == UDP && !self.is_fragment)
+            .then_some(self.ports[1])
+    }
+}
+
+/// Invariant: the IP header, and the fixed part of a TCP, UDP or ICMP header, are in the frame.
+#[derive(Default)]
+pub struct Headers {
+    pub key: FrameKey,
+    /// Where the IP header begins, the next one, and where the packet ends.
+    pub ip: usize,
+    pub transport: usize,
+    pub end: usize,
+    /// The flags of TCP, or the type of ICMP.
+    pub flags: u8,
+    /// It opens or closes a connection, or is an ICMP error, so the router must see it.
+    pub is_notable: bool,
+}
+
+#[inline]
+pub fn word_at(bytes: &[u8], at: usize) -> Option<u16> {
+    array_at(bytes, at).map(u16::from_be_bytes)
+}
+
+#[inline]
+pub fn array_at<const N: usize>(bytes: &[u8], at: usize) -> Option<[u8; N]> {
+    bytes.get(at..)?.first_chunk().copied()
+}
+
+impl Headers {
+    /// Fills headers that were empty.
+    #[inline]
+    pub fn read(&mut self, origin: Attachment, frame: &Frame) -> Result<(), Loss> {
+        self.key.origin = origin;
+        self.read_ethernet(frame.bytes()).ok_or(Loss::Malformed)?;
+        // The next switch would take an inner tag for the frame's VLAN.
+        if matches!(self.key.ether_type, VLAN_TAG | SERVICE_TAG) {
+            return Err(Loss::StackedTags);
+        }
+        // A checksum stored over addresses or ports would change them behind the firewall.
+        let is_harmless =
+            |(start, at)| start >= self.transport && at >= self.transport + 4 && at + 2 <= self.end;
+        frame
+            .pending
+            .open_checksum()
+            .is_none_or(is_harmless)
+            .then_some(())
+            .ok_or(Loss::Malformed)
+    }
+
+    #[inline]
+    fn read_ethernet(&mut self, bytes: &[u8]) -> Option<()> {
+        let rest = u64::from_be_bytes(array_at(bytes, 6)?);
+        self.key.to = Mac(u64::from_be_bytes(array_at(bytes, 0)?) >> 16);
+        (self.key.from, self.key.ether_type) = (Mac(rest >> 16), rest as u16);
+        self.ip = ETHERNET_BYTES;
+        if self.key.ether_type == VLAN_TAG {
+            self.key.vlan = word_at(bytes, 14)? & 0xfff;
+            self.key.ether_type = word_at(bytes, 16)?;
+            self.ip += usize::from(TAG_BYTES);
+        }
+        let is_first = match self.key.ether_type {
+            IPV4 => self.read_ipv4(bytes)?,
+            IPV6 => self.read_ipv6(bytes)?,
+            _ => return Some(()),
+        };
+        let payload = bytes.get(self.transport..self.end)?;
+        if is_first {
+            self.read_transport(payload)
+        } else {
+            Some(())
+        }
+    }
+
+    /// Says whether the transport header is in this fragment.
+    #[inline]
+    fn read_ipv4(&mut self, bytes: &[u8]) -> Option<bool> {
+        let ip: &[u8; 20] = bytes.get(self.ip..)?.first_chunk()?;
+        self.transport = self.ip + usize::from(ip[0] & 0xf) * 4;
+        self.end = self.ip + usize::from(word_at(ip, 2)?);
+        let (key, fragment) = (&mut self.key, word_at(ip, 6)?);
+        (key.dscp, key.protocol, key.is_fragment) = (ip[1] >> 2, ip[9], fragment & 0x3fff != 0);
+        key.source = u32::from_be_bytes(array_at(ip, 12)?).into();
+        key.destination = u32::from_be_bytes(array_at(ip, 16)?).into();
+        matches!(ip[0], 0x45..=0x4f).then_some(fragment & 0x1fff == 0)
+    }
+
+    fn read_ipv6(&mut self, bytes: &[u8]) -> Option<bool> {
+        let ip = bytes.get(self.ip..)?;
+        let header = IpHeader::parse(ip).ok().filter(IpHeader::is_ipv6)?;
+        (self.transport, self.end) = (self.ip + header.payload_start, self.ip + header.end);
+        let key = &mut self.key;
+        key.dscp = (word_at(ip, 0)? >> 6) as u8 & 0x3f;
+        (key.protocol, key.is_fragment) = (header.protocol, header.fragment.is_some());
+        key.source = u128::from_be_bytes(array_at(ip, 8)?);
+        key.destination = u128::from_be_bytes(array_at(ip, 24)?);
+        Some(header.fragment.is_none_or(|it| it.offset == 0))
+    }
+
+    #[inline]
+    fn read_transport(&mut self, payload: &[u8]) -> Option<()> {
+        if !matches!(self.key.protocol, TCP | UDP | ICMP) {
+            return Some(());
+        }
+        let head: &[u8; 8] = payload.first_chunk()?;
+        if self.key.protocol == ICMP {
+            self.flags = head[0];
+            match self.flags {
+                ECHO_REQUEST => self.key.ports[0] = word_at(head, 4)?,
+                ECHO_REPLY => self.key.ports[1] = word_at(head, 4)?,
+                _ => self.is_notable = true,
+            }
+            return Some(());
+        }
+        self.key.ports = [word_at(head, 0)?, word_at(head, 2)?];
+        if self.key.protocol == TCP {
+            self.flags = payload.first_chunk::<20>()?[13];
+            self.is_notable = self.flags & (FIN | SYN | RST) != 0;
+        }
+        Some(())
+    }
+
+    /// What follows a header of UDP or ICMP.
+    pub fn datagram<'a>(&self, frame: &'a Frame) -> &'a [u8] {
+        frame
+            .bytes()
+            .get(self.transport + UDP_BYTES..self.end)
+            .unwrap_or_default()
+    }
+}

@@ -1,0 +1,85 @@
+//! What the stack shares with the data path: buffers, and its outgoing frames.
+
+use super::packet::Packet;
+use super::{CARDS, PACKET_BUFFERS_MAX};
+use crate::base::buffer::Buffer;
+use crate::base::network_port::{FRAME_START, Frame, Offload};
+use crate::memory::{allocate_buffer, release_buffer};
+use alloc::collections::VecDeque;
+use alloc::vec::Vec;
+
+/// For jumbo frames and rows of segments.
+const LARGE_BUFFERS: usize = 32;
+/// Sizes of buffers, and how many there may be of each.
+const SIZES: [(usize, usize); 2] = [
+    (4 << 10, PACKET_BUFFERS_MAX - LARGE_BUFFERS),
+    (68 << 10, LARGE_BUFFERS),
+];
+
+#[derive(Default)]
+pub struct Junction {
+    pub pool: BufferPool,
+    /// Cards whose outgoing frames take the data path.
+    pub(super) is_switched: [bool; CARDS],
+    /// Frames of the node with the stack's number of their port; as many as there are buffers.
+    pub(super) waiting: VecDeque<(usize, Packet)>,
+}
+
+impl Junction {
+    /// Must a frame for this port, in memory of `home`, take the data path?
+    pub fn takes(&self, port: usize, home: usize) -> bool {
+        port != home || self.is_switched.get(port).is_none_or(|it| *it)
+    }
+
+    pub fn push(&mut self, port: usize, home: usize, mut frame: Frame, offload: Offload) {
+        frame.pending = offload;
+        self.waiting.push_back((port, Packet::new(home, frame)));
+    }
+}
+
+/// Memory that cards can reach, allocated when it is first needed.
+#[derive(Default)]
+pub struct BufferPool {
+    free: [Vec<Buffer>; SIZES.len()],
+    used: [usize; SIZES.len()],
+}
+
+impl BufferPool {
+    pub fn take(&mut self, bytes: usize) -> Option<Frame> {
+        let end = FRAME_START + bytes;
+        let fits = |(size, _): &(usize, usize)| end + super::tunnel::SEAL_BYTES <= *size;
+        let class = SIZES
+            .iter()
+            .position(fits)
+            .filter(|it| self.used[*it] < SIZES[*it].1)?;
+        let buffer = self.free[class]
+            .pop()
+            .or_else(|| allocate_buffer(SIZES[class].0).ok())?;
+        self.used[class] += 1;
+        Some(Frame::new(buffer, FRAME_START..end))
+    }
+
+    pub fn put(&mut self, frame: Frame) {
+        let class = usize::from(frame.buffer().capacity() > SIZES[0].0);
+        self.used[class] -= 1;
+        self.free[class].push(frame.into_buffer());
+    }
+
+    pub fn used(&self) -> usize {
+        self.used.iter().sum()
+    }
+
+    /// Gives free buffers back to the machine.
+    pub fn shrink(&mut self) {
+        for buffer in self.free.iter_mut().flat_map(core::mem::take) {
+            // It only refuses what is not a whole buffer.
+            let _ = release_buffer(buffer);
+        }
+    }
+}
+
+impl Drop for BufferPool {
+    fn drop(&mut self) {
+        self.shrink();
+    }
+}

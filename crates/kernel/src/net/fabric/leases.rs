@@ -1,0 +1,224 @@
+//! The DHCP server of a network (RFC 2131).
+//!
+//! Limits: 253 leases. Hosts behind uplinks leave some to workloads, and an offer that is not
+//! taken lasts ten seconds.
+
+use super::SWITCH_PORTS_MAX;
+use super::headers::{Mac, array_at};
+use super::loss::Loss;
+use super::names::{DOMAIN, is_label};
+use crate::base::time::{Duration, Instant};
+use alloc::collections::BTreeMap;
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::net::Ipv4Addr;
+use core::ops::Range;
+use smoltcp::wire::DhcpPacket;
+
+pub const SERVER_PORT: u16 = 67;
+const LEASE_SECONDS: u32 = 3600;
+const OFFER_LASTS: Duration = Duration::from_secs(10);
+const COOKIE: [u8; 4] = [99, 130, 83, 99];
+
+const DISCOVER: u8 = 1;
+const OFFER: u8 = 2;
+const REQUEST: u8 = 3;
+const DECLINE: u8 = 4;
+const ACK: u8 = 5;
+const NAK: u8 = 6;
+const RELEASE: u8 = 7;
+
+/// Options (RFC 2132).
+const MASK: u8 = 1;
+const ROUTER: u8 = 3;
+const NAME_SERVER: u8 = 6;
+const HOST_NAME: u8 = 12;
+const DOMAIN_NAME: u8 = 15;
+const MTU: u8 = 26;
+const WANTED: u8 = 50;
+const LEASE_TIME: u8 = 51;
+const KIND: u8 = 53;
+const SERVER: u8 = 54;
+const END: u8 = 255;
+
+pub struct GivenLease {
+    /// Nobody's if a client has found the address in use.
+    pub hardware: Mac,
+    /// Empty if it has none.
+    pub name: String,
+    pub is_bound: bool,
+    pub expires: Instant,
+}
+
+pub struct LeasePool {
+    server: Ipv4Addr,
+    range: Range<u32>,
+    /// What every client is told.
+    options: Vec<u8>,
+    pub all: BTreeMap<Ipv4Addr, GivenLease>,
+}
+
+fn add_option(message: &mut Vec<u8>, kind: u8, data: &[u8]) {
+    message.extend([kind, data.len() as u8]);
+    message.extend(data);
+}
+
+impl LeasePool {
+    /// It leases from the block of 256 addresses with that number in the server's subnet.
+    pub fn new((server, length): (Ipv4Addr, u8), block: u8, network: &str, mtu: usize) -> Self {
+        let hosts = u32::MAX >> length;
+        let first = (server.to_bits() & !hosts) + (u32::from(block) << 8);
+        let mut options = Vec::new();
+        add_option(&mut options, LEASE_TIME, &LEASE_SECONDS.to_be_bytes());
+        add_option(&mut options, MASK, &(!hosts).to_be_bytes());
+        add_option(&mut options, ROUTER, &server.octets());
+        add_option(&mut options, NAME_SERVER, &server.octets());
+        add_option(
+            &mut options,
+            DOMAIN_NAME,
+            alloc::format!("{network}.{DOMAIN}").as_bytes(),
+        );
+        add_option(&mut options, MTU, &(mtu as u16).to_be_bytes());
+        Self {
+            server,
+            range: first + 2..first + hosts.min(255),
+            options,
+            all: BTreeMap::new(),
+        }
+    }
+
+    pub fn of(&self, hardware: Mac) -> Option<(Ipv4Addr, &GivenLease)> {
+        self.all
+            .iter()
+            .find(|(_, it)| it.hardware == hardware)
+            .map(|(address, it)| (*address, it))
+    }
+
+    pub fn find(&self, name: &str) -> Option<Ipv4Addr> {
+        Some(
+            *self
+                .all
+                .iter()
+                .find(|(_, it)| it.name.eq_ignore_ascii_case(name))?
+                .0,
+        )
+    }
+
+    /// The answer to a message, and its destination. A workload's name is not the client's choice.
+    pub fn answer(
+        &mut self,
+        now: Instant,
+        (from, workload): (Mac, Option<&str>),
+        message: &[u8],
+    ) -> Result<Option<(Ipv4Addr, Vec<u8>)>, Loss> {
+        let packet = DhcpPacket::new_checked(message).map_err(|_| Loss::Malformed)?;
+        if !message.starts_with(&[1, 1, 6])
+            || array_at(message, 236) != Some(COOKIE)
+            || array_at(message, 28) != Some(from.bytes())
+        {
+            return Err(Loss::Malformed);
+        }
+        let option = |kind| {
+            packet
+                .options()
+                .find(|it| it.kind == kind)
+                .map(|it| it.data)
+        };
+        let address_in = |kind| array_at::<4>(option(kind)?, 0).map(Ipv4Addr::from);
+        let current = Some(packet.client_ip()).filter(|it| !it.is_unspecified());
+        let wanted = address_in(WANTED).or(current);
+        let known = self.of(from).map(|(address, _)| address);
+        let address = known
+            .or_else(|| self.free_address(wanted, workload.is_some()))
+            .ok_or(Loss::LeasesFull)?;
+        let offer = GivenLease {
+            hardware: from,
+            name: String::new(),
+            is_bound: false,
+            expires: now + OFFER_LASTS,
+        };
+        let kind = match option(KIND) {
+            _ if address_in(SERVER).is_some_and(|it| it != self.server) => return Ok(None),
+            Some([DISCOVER]) => {
+                self.all.entry(address).or_insert(offer);
+                OFFER
+            }
+            Some([REQUEST]) if wanted == Some(address) => {
+                let claimed = option(HOST_NAME).and_then(|it| str::from_utf8(it).ok());
+                self.bind(now, (address, offer), workload, claimed);
+                ACK
+            }
+            Some([REQUEST]) => NAK,
+            Some([kind @ (DECLINE | RELEASE)]) => {
+                if self.all.remove(&address).is_some() && *kind == DECLINE && self.has_spare() {
+                    let expires = now + Duration::from_secs(600);
+                    self.all.insert(
+                        address,
+                        GivenLease {
+                            hardware: Mac(0),
+                            expires,
+                            ..offer
+                        },
+                    );
+                }
+                return Ok(None);
+            }
+            _ => return Ok(None),
+        };
+        let to = current
+            .filter(|_| kind == ACK)
+            .unwrap_or(Ipv4Addr::BROADCAST);
+        Ok(Some((to, self.reply(message, kind, address))))
+    }
+
+    fn has_spare(&self) -> bool {
+        self.all.len() + SWITCH_PORTS_MAX.min(self.range.len() / 4) < self.range.len()
+    }
+
+    fn free_address(&self, wanted: Option<Ipv4Addr>, is_workload: bool) -> Option<Ipv4Addr> {
+        let wanted = wanted.filter(|it| self.range.contains(&it.to_bits()));
+        let mut all = wanted
+            .into_iter()
+            .chain(self.range.clone().map(Ipv4Addr::from_bits));
+        (is_workload || self.has_spare()).then(|| all.find(|it| !self.all.contains_key(it)))?
+    }
+
+    fn bind(
+        &mut self,
+        now: Instant,
+        (address, mut lease): (Ipv4Addr, GivenLease),
+        workload: Option<&str>,
+        claimed: Option<&str>,
+    ) {
+        self.all.remove(&address);
+        if let Some(other) = workload
+            .and_then(|it| self.find(it))
+            .and_then(|it| self.all.get_mut(&it))
+        {
+            other.name.clear();
+        }
+        let claimed = claimed.filter(|it| is_label(it) && self.find(it).is_none());
+        lease.name = workload.or(claimed).unwrap_or_default().into();
+        (lease.is_bound, lease.expires) = (true, now + Duration::from_secs(LEASE_SECONDS.into()));
+        self.all.insert(address, lease);
+    }
+
+    fn reply(&self, request: &[u8], kind: u8, address: Ipv4Addr) -> Vec<u8> {
+        // Transaction, flags and the client's addresses are as in the request.
+        let mut reply = request[..34].to_vec();
+        reply[0] = 2;
+        reply[16..28].fill(0);
+        reply.resize(236, 0);
+        reply.extend(COOKIE);
+        add_option(&mut reply, KIND, &[kind]);
+        add_option(&mut reply, SERVER, &self.server.octets());
+        if kind != NAK {
+            reply[16..20].copy_from_slice(&address.octets());
+            reply.extend(&self.options);
+        }
+        reply.push(END);
+        // Old clients take nothing shorter (RFC 1542, 2.1).
+        reply.resize(reply.len().max(300), 0);
+        reply
+    }
+}

@@ -1,0 +1,80 @@
+//! The name server of a network: `HOST` and `HOST.NETWORK.internal` (RFC 1035).
+
+use super::headers::word_at;
+use alloc::vec::Vec;
+use core::net::Ipv4Addr;
+
+pub const PORT: u16 = 53;
+/// Reserved for private use.
+pub const DOMAIN: &str = "internal";
+
+const HEADER_BYTES: usize = 12;
+const NAME_BYTES_MAX: usize = 255;
+/// Type A, class IN.
+const ADDRESS: [u8; 4] = [0, 1, 0, 1];
+const TTL_SECONDS: u8 = 10;
+const NO_SUCH_NAME: u8 = 3;
+const REFUSED: u8 = 5;
+
+pub fn is_label(word: &str) -> bool {
+    (1..64).contains(&word.len())
+        && !word.starts_with('-')
+        && word
+            .bytes()
+            .all(|it| it.is_ascii_alphanumeric() || it == b'-')
+}
+
+pub struct Query<'a> {
+    /// The header and the question.
+    bytes: &'a [u8],
+    pub labels: Vec<&'a str>,
+}
+
+impl<'a> Query<'a> {
+    pub fn parse(message: &'a [u8]) -> Option<Self> {
+        if word_at(message, 2)? & 0xf800 != 0 || word_at(message, 4)? != 1 {
+            return None;
+        }
+        let (mut labels, mut at) = (Vec::new(), HEADER_BYTES);
+        while let length @ 1.. = usize::from(*message.get(at)?) {
+            if length >= 64 || at > NAME_BYTES_MAX {
+                return None;
+            }
+            labels.push(str::from_utf8(message.get(at + 1..at + 1 + length)?).ok()?);
+            at += 1 + length;
+        }
+        Some(Self {
+            bytes: message.get(..at + 1 + ADDRESS.len())?,
+            labels,
+        })
+    }
+
+    /// Is it a name that no server outside should be asked for?
+    pub fn is_local(&self) -> bool {
+        self.labels.len() == 1
+            || self
+                .labels
+                .last()
+                .is_some_and(|it| it.eq_ignore_ascii_case(DOMAIN))
+    }
+
+    pub fn answer(&self, found: Option<Ipv4Addr>) -> Vec<u8> {
+        let code = match found {
+            Some(_) => 0,
+            None if self.is_local() => NO_SUCH_NAME,
+            None => REFUSED,
+        };
+        let mut answer = self.bytes.to_vec();
+        // An authoritative answer of a server that recurses.
+        (answer[2], answer[3]) = (answer[2] & 1 | 0x84, 0x80 | code);
+        answer[6..HEADER_BYTES].fill(0);
+        if let Some(address) = found.filter(|_| self.bytes.ends_with(&ADDRESS)) {
+            answer[7] = 1;
+            answer.extend([0xc0, HEADER_BYTES as u8]);
+            answer.extend(ADDRESS);
+            answer.extend([0, 0, 0, TTL_SECONDS, 0, 4]);
+            answer.extend(address.octets());
+        }
+        answer
+    }
+}

@@ -1,0 +1,142 @@
+//! Changes to a frame in place; checksums follow incrementally (RFC 1624).
+
+use super::connections::Ends;
+use super::headers::{
+    ECHO_REPLY, ECHO_REQUEST, ETHERNET_BYTES, Headers, IPV4, IPV6, Mac, TAG_BYTES, UDP_BYTES,
+    VLAN_TAG, word_at,
+};
+use crate::base::network_port::{Frame, Offload};
+use crate::net::checksum::checksum;
+use crate::net::ip::{HOP_LIMIT, IPV4_HEADER_BYTES, NewHeader};
+use crate::net::packet::protocol::{ICMP, TCP, UDP};
+use core::net::SocketAddrV4;
+
+/// Ethernet, IPv4 and UDP.
+pub const DATAGRAM_HEAD_BYTES: usize = ETHERNET_BYTES + IPV4_HEADER_BYTES + UDP_BYTES;
+const IP_CHECKSUM: usize = 10;
+pub const TTL: usize = 8;
+
+/// Stores a word if it is inside, and says by how much the sum of the bytes has changed.
+#[inline]
+pub fn put(bytes: &mut [u8], at: usize, new: u16) -> u32 {
+    word_at(bytes, at).map_or(0, |old| {
+        bytes[at..at + 2].copy_from_slice(&new.to_be_bytes());
+        u32::from(!old) + u32::from(new)
+    })
+}
+
+const fn plus(sum: u16, change: u32) -> u16 {
+    let sum = sum as u32 + change;
+    let sum = (sum & 0xffff) + (sum >> 16);
+    (sum + (sum >> 16)) as u16
+}
+
+fn adjust(bytes: &mut [u8], at: usize, change: u32) {
+    put(bytes, at, !plus(!word_at(bytes, at).unwrap_or(0), change));
+}
+
+/// Changes a word of an IPv4 header.
+pub fn edit_ipv4(ip: &mut [u8], at: usize, edit: impl FnOnce(u16) -> u16) {
+    let change = put(ip, at, edit(word_at(ip, at).unwrap_or(0)));
+    adjust(ip, IP_CHECKSUM, change);
+}
+
+pub fn set_hardware(frame: &mut [u8], from: Mac, to: Mac) {
+    frame[..6].copy_from_slice(&to.bytes());
+    frame[6..12].copy_from_slice(&from.bytes());
+}
+
+pub fn set_dscp(ip: &mut [u8], ether_type: u16, dscp: u8) {
+    let dscp = u16::from(dscp);
+    if ether_type == IPV4 {
+        edit_ipv4(ip, 0, |old| old & !0xfc | dscp << 2);
+    } else if ether_type == IPV6 {
+        put(ip, 0, word_at(ip, 0).unwrap_or(0) & !0xfc0 | dscp << 6);
+    }
+}
+
+/// Gives an IPv4 packet, which may be cut off, other ends. An open checksum holds the sum of the
+/// pseudo header only.
+pub fn translate(ip: &mut [u8], ends: &Ends, is_open: bool) {
+    let mut change = 0;
+    for (at, end) in [(12, ends.from), (16, ends.to)] {
+        let bits = end.ip().to_bits();
+        change += put(ip, at, (bits >> 16) as u16) + put(ip, at + 2, bits as u16);
+    }
+    adjust(ip, IP_CHECKSUM, change);
+    let start = ip.first().map_or(0, |it| usize::from(it & 0xf) * 4);
+    let rest = ip.get_mut(start..).unwrap_or_default();
+    let at = match (ends.protocol, rest.first()) {
+        (TCP, _) => 16,
+        (UDP, _) => 6,
+        (ICMP, Some(&ECHO_REQUEST | &ECHO_REPLY)) => {
+            let change = put(rest, 4, ends.from.port() | ends.to.port());
+            return adjust(rest, 2, change);
+        }
+        _ => return,
+    };
+    let ports = put(rest, 0, ends.from.port()) + put(rest, 2, ends.to.port());
+    let old = word_at(rest, at).unwrap_or(0);
+    let new = match (ends.protocol, old, !plus(!old, change + ports)) {
+        _ if is_open => plus(old, change),
+        // In UDP, zero means that there is no checksum.
+        (UDP, 0, _) => 0,
+        (UDP, _, 0) => u16::MAX,
+        (_, _, new) => new,
+    };
+    put(rest, at, new);
+}
+
+/// Does what a card with checksum offload would.
+pub fn complete_checksum(frame: &mut Frame) {
+    if let Some((start, at)) = frame.pending.open_checksum() {
+        let sum = checksum(frame.bytes().get(start..).unwrap_or_default());
+        let is_udp_zero = sum == 0 && at - start == 6;
+        put(
+            frame.bytes_mut(),
+            at,
+            if is_udp_zero { u16::MAX } else { sum },
+        );
+    }
+    frame.pending = Offload::Nothing;
+}
+
+#[inline]
+pub fn remove_tag(frame: &mut Frame, headers: &Headers) {
+    if headers.ip > ETHERNET_BYTES {
+        frame.bytes_mut().copy_within(..12, TAG_BYTES.into());
+        frame.skip(TAG_BYTES);
+    }
+}
+
+pub fn add_tag(frame: &mut Frame, vlan: u16, priority: u8) -> Option<()> {
+    frame.grow(TAG_BYTES, 0)?;
+    let bytes = frame.bytes_mut();
+    bytes.copy_within(4..16, 0);
+    put(bytes, 12, VLAN_TAG);
+    put(bytes, 14, u16::from(priority) << 13 | vlan);
+    Some(())
+}
+
+/// Writes the headers of a UDP datagram that fills the frame, but no hardware addresses and no UDP checksum.
+pub fn write_datagram_head(frame: &mut [u8], from: SocketAddrV4, to: SocketAddrV4) {
+    let udp = DATAGRAM_HEAD_BYTES - UDP_BYTES;
+    let header = NewHeader {
+        source: (*from.ip()).into(),
+        destination: (*to.ip()).into(),
+        protocol: UDP,
+        hop_limit: HOP_LIMIT,
+        congestion: 0,
+        payload_bytes: frame.len() - udp,
+        may_fragment: false,
+        fragment: None,
+    };
+    put(frame, 12, IPV4);
+    header.emit(&mut frame[ETHERNET_BYTES..]);
+    for (index, word) in [from.port(), to.port(), header.payload_bytes as u16, 0]
+        .into_iter()
+        .enumerate()
+    {
+        put(frame, udp + 2 * index, word);
+    }
+}

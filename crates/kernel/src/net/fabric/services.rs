@@ -1,0 +1,126 @@
+//! Brings frames to a switch's own services, and sends what they say.
+
+use super::bpdu::{BRIDGES, Bpdu};
+use super::classes::SWITCH_LANE;
+use super::headers::{Headers, Mac};
+use super::loss::Loss;
+use super::names::Query;
+use super::packet::Packet;
+use super::path::Path;
+use super::rewrite::{DATAGRAM_HEAD_BYTES, set_hardware, write_datagram_head};
+use super::switch::uplink_of;
+use super::tunnel::ALL_PEERS;
+use super::{CARDS, Fabric, leases};
+use core::net::{Ipv4Addr, SocketAddrV4};
+
+impl Path<'_> {
+    pub(super) fn serve(
+        &mut self,
+        headers: &Headers,
+        vlan: u16,
+        packet: &Packet,
+    ) -> Result<(), Loss> {
+        let key = &headers.key;
+        let port = &self.fabric.ports[key.origin.index()];
+        let network = port.network.ok_or(Loss::Blocked)?;
+        let switch = &mut self.fabric.switches[network];
+        if let Some(tree) = switch.tree.as_mut().filter(|_| key.to == BRIDGES) {
+            let message = Bpdu::parse(packet.frame.bytes()).ok_or(Loss::Malformed)?;
+            tree.on_message(self.now, uplink_of(key.origin.index()), message);
+            self.step_tree(network);
+            return Ok(());
+        }
+        let gateway = switch.gateway.as_mut().ok_or(Loss::NoRoute)?;
+        let (own, request) = (
+            SocketAddrV4::new(gateway.address, key.ports[1]),
+            headers.datagram(&packet.frame),
+        );
+        let hardware = self.fabric.ports[gateway.port].hardware.unwrap_or_default();
+        let answer = match &mut gateway.leases {
+            Some(leases) if own.port() == leases::SERVER_PORT => {
+                let workload = port.hardware.map(|_| port.name.as_str());
+                leases.answer(self.now, (key.from, workload), request)?
+            }
+            _ => {
+                let query = Query::parse(request).ok_or(Loss::Malformed)?;
+                Some((
+                    *key.ends().from.ip(),
+                    query.answer(self.fabric.look_up(network, &query)),
+                ))
+            }
+        };
+        if let Some((to, payload)) = answer
+            && let Some(mut reply) = self.packet_of(&[0; DATAGRAM_HEAD_BYTES], &payload)
+        {
+            set_hardware(reply.frame.bytes_mut(), hardware, key.from);
+            write_datagram_head(
+                reply.frame.bytes_mut(),
+                own,
+                SocketAddrV4::new(to, key.ports[0]),
+            );
+            self.mirror(network, &reply);
+            self.emit(key.origin, vlan, reply);
+        }
+        Ok(())
+    }
+
+    pub(super) fn step_tree(&mut self, network: usize) {
+        while let switch = &mut self.fabric.switches[network]
+            && let Some(tree) = &mut switch.tree
+        {
+            let said = tree.step(self.now);
+            let stale = core::mem::take(&mut tree.stale);
+            if stale.contains(&true) {
+                switch
+                    .addresses
+                    .forget(|at, _| stale[uplink_of(at.index())]);
+                self.fabric.flows.invalidate();
+            }
+            let Some((uplink, message)) = said else {
+                return;
+            };
+            let port = switch
+                .tunnel
+                .as_ref()
+                .filter(|_| uplink == CARDS)
+                .map_or(uplink, |it| it.port);
+            // Each port has an address of its own, or neighbours would see one host move about.
+            let frame = message.emit(Mac(message.path.bridge ^ uplink as u64));
+            if let Some(mut packet) = self.new_packet(frame.len()) {
+                packet.frame.bytes_mut().copy_from_slice(&frame);
+                (packet.label.lane, packet.label.peer) = (SWITCH_LANE, ALL_PEERS);
+                self.mirror(network, &packet);
+                self.send(port, packet);
+            }
+        }
+    }
+}
+
+impl Fabric {
+    /// A network knows its own names, and those of the networks that it has a route to.
+    fn look_up(&self, asking: usize, query: &Query<'_>) -> Option<Ipv4Addr> {
+        let (host, switch) = match query.labels[..] {
+            [host] => (host, &self.switches[asking]),
+            [host, network, _] if query.is_local() => (
+                host,
+                self.networks()
+                    .find(|(_, it)| it.name.eq_ignore_ascii_case(network))?
+                    .1,
+            ),
+            _ => return None,
+        };
+        let gateway = switch.gateway.as_ref()?;
+        let (one, other) = (
+            gateway.interface,
+            self.switches[asking].gateway.as_ref()?.interface,
+        );
+        if one != other && !self.routes.contains(&(one.min(other), one.max(other))) {
+            return None;
+        }
+        let own = host
+            .eq_ignore_ascii_case("gateway")
+            .then_some(gateway.address);
+        own.or_else(|| gateway.leases.as_ref()?.find(host))
+            .or_else(|| switch.tunnel.as_ref()?.find(host))
+    }
+}

@@ -1,0 +1,358 @@
+//! Creates networks and connects their ports.
+
+use super::classes::Pace;
+use super::headers::Mac;
+use super::leases::LeasePool;
+use super::names::is_label;
+use super::path::Path;
+use super::port::{PortKind, PortSettings, SwitchPort};
+use super::router::ipv4;
+use super::spanning_tree::SpanningTree;
+use super::switch::{Gateway, NetworkState, Switch};
+use super::tunnel::Tunnel;
+use super::{CARDS, Fabric, SWITCH_PORTS_MAX, VIRTUAL_NETWORKS_MAX, VLANS_MAX};
+use crate::base::tenant::Tenant;
+use crate::base::time::Duration;
+use crate::net::address::Prefix;
+use crate::net::links;
+use crate::net::routes::{RouteEntry, RouteSource};
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::net::Ipv4Addr;
+use smoltcp::wire::EthernetAddress;
+
+pub const NO_NETWORK: &str = "no network has that name; see network list";
+pub const NO_CARD: &str = "no card has that name; see net interfaces";
+pub const NO_PORT: &str = "no port has that name; see network ports";
+/// As long as that of an interface.
+const NAME_BYTES_MAX: usize = 15;
+
+/// What `network create` asks for.
+#[derive(Default)]
+pub struct NetworkPlan {
+    pub uplinks: Vec<String>,
+    pub subnet: Option<Prefix>,
+    pub has_nat: bool,
+    pub lacks_dhcp: bool,
+    pub vni: Option<u32>,
+    pub is_sealed: bool,
+    pub is_direct: bool,
+    /// Of its spanning tree, if it has one.
+    pub priority: Option<u16>,
+    pub ageing: Option<Duration>,
+    pub limit: Pace,
+    /// This machine's number in its cluster.
+    pub node: Option<u8>,
+}
+
+/// Refuses with the first complaint that applies.
+pub fn refuse_if<const N: usize>(
+    complaints: [(bool, &'static str); N],
+) -> Result<(), &'static str> {
+    complaints
+        .into_iter()
+        .find(|(applies, _)| *applies)
+        .map_or(Ok(()), |(_, text)| Err(text))
+}
+
+impl Fabric {
+    pub(super) fn find(&self, name: &str) -> Result<usize, &'static str> {
+        Ok(self
+            .networks()
+            .find(|(_, it)| it.name == name)
+            .ok_or(NO_NETWORK)?
+            .0)
+    }
+
+    pub(super) fn card(&self, name: &str) -> Option<usize> {
+        (0..CARDS).find(|it| !name.is_empty() && self.ports[*it].name == name)
+    }
+
+    pub(super) fn port_named(&self, network: usize, name: &str) -> Option<usize> {
+        Some(self.members(network).find(|(_, it)| it.name == name)?.0)
+    }
+
+    pub(super) fn port_count(&self, network: usize) -> usize {
+        self.members(network)
+            .filter(|(_, it)| it.kind != PortKind::Gateway)
+            .count()
+    }
+
+    fn check_room(&self, network: usize) -> Result<(), &'static str> {
+        let count = self.port_count(network);
+        refuse_if([
+            (
+                count == 2 && self.switches[network].is_direct,
+                "a direct network has only two ports",
+            ),
+            (
+                count == SWITCH_PORTS_MAX,
+                "all 16 ports of the network are in use; see network ports",
+            ),
+        ])
+    }
+
+    pub(super) fn add_port(
+        &mut self,
+        network: usize,
+        kind: PortKind,
+        name: &str,
+    ) -> Result<usize, &'static str> {
+        self.check_room(network)?;
+        let port = SwitchPort {
+            network: Some(network),
+            ..SwitchPort::new(kind, name)
+        };
+        let free = (CARDS..self.ports.len()).find(|it| self.ports[*it].network.is_none());
+        Ok(put_into(&mut self.ports, free, port))
+    }
+}
+
+/// Into a free slot, or a new one.
+fn put_into<T>(slots: &mut Vec<T>, free: Option<usize>, item: T) -> usize {
+    match free {
+        Some(index) => slots[index] = item,
+        None => slots.push(item),
+    }
+    free.unwrap_or(slots.len() - 1)
+}
+
+impl Path<'_> {
+    pub(super) fn create(&mut self, name: &str, plan: &NetworkPlan) -> Result<usize, &'static str> {
+        let fabric = &mut *self.fabric;
+        let has_switch =
+            plan.has_nat || plan.subnet.is_some() || plan.vni.is_some() || plan.priority.is_some();
+        refuse_if([
+            (
+                !is_label(name) || name.len() > NAME_BYTES_MAX,
+                "invalid name; use at most 15 letters, digits and -",
+            ),
+            (
+                name == "lo" || is_card_name(name),
+                "that name is reserved for an interface",
+            ),
+            (fabric.find(name).is_ok(), "a network has that name already"),
+            (
+                fabric.networks().count() == VIRTUAL_NETWORKS_MAX,
+                "there are 8 networks already; delete one",
+            ),
+            (
+                plan.is_direct && has_switch,
+                "--direct goes only with --uplink and --limit",
+            ),
+            (
+                plan.is_sealed && plan.vni.and(plan.node).is_none(),
+                "--encrypt needs --overlay and a node of a cluster",
+            ),
+            (
+                fabric.tunnels().any(|(_, it)| Some(it.vni) == plan.vni),
+                "another overlay has that VNI",
+            ),
+        ])?;
+        let mut switch = Switch::new(name, NetworkState::Active);
+        (switch.is_direct, switch.limit) = (plan.is_direct, plan.limit);
+        switch.ageing = plan.ageing.unwrap_or(switch.ageing);
+        // Locally administered.
+        let hardware = Mac(2 << 40 | self.inlet.out.stack.prng.next_u64() >> 24);
+        switch.tree = plan
+            .priority
+            .map(|priority| SpanningTree::new(priority, hardware));
+        let slots = || fabric.switches.iter();
+        let free = slots()
+            .position(|it| it.name == name)
+            .or_else(|| slots().position(|it| !it.exists()));
+        let network = put_into(&mut fabric.switches, free, switch);
+        self.furnish(network, plan).inspect_err(|_| {
+            let switch = &mut self.fabric.switches[network];
+            switch.wanted = NetworkState::Deactivating;
+            switch.name.clear();
+        })?;
+        Ok(network)
+    }
+
+    fn furnish(&mut self, network: usize, plan: &NetworkPlan) -> Result<(), &'static str> {
+        if let Some(vni) = plan.vni {
+            let port = self.fabric.add_port(network, PortKind::Tunnel, "vxlan")?;
+            self.fabric.switches[network].tunnel = Some(Tunnel {
+                port,
+                vni,
+                is_sealed: plan.is_sealed,
+                peers: BTreeMap::new(),
+            });
+        }
+        for uplink in &plan.uplinks {
+            self.fabric.card(uplink).ok_or(NO_CARD)?;
+            self.connect(network, uplink, PortSettings::default())?;
+        }
+        let private = |b, c, length| Prefix::new(Ipv4Addr::new(10, b, c, 0).into(), length);
+        let subnet = match (plan.subnet, plan.vni) {
+            (Some(subnet), _) => Some(subnet),
+            _ if !plan.has_nat => return Ok(()),
+            // All nodes must choose the same one.
+            (_, Some(vni)) => Some(private(128 | vni as u8, 0, 16)),
+            _ => (0..=u8::MAX)
+                .map(|it| private(88, it, 24))
+                .find(|it| self.is_unused(it)),
+        };
+        let subnet = subnet.filter(|it| self.is_unused(it));
+        self.add_gateway(
+            network,
+            subnet
+                .ok_or("the subnet overlaps that of an interface; choose another with --subnet")?,
+            plan,
+        )
+    }
+
+    fn is_unused(&self, subnet: &Prefix) -> bool {
+        let mut used = self
+            .inlet
+            .out
+            .stack
+            .interfaces
+            .iter()
+            .flat_map(|(_, it)| it.ipv4.iter());
+        !used.any(|it| it.contains(subnet.address) || subnet.contains(it.address))
+    }
+
+    fn add_gateway(
+        &mut self,
+        network: usize,
+        subnet: Prefix,
+        plan: &NetworkPlan,
+    ) -> Result<(), &'static str> {
+        const NO_ROOM: &str = "the node has no room for another interface; see limits";
+        let block = plan.vni.and(plan.node).filter(|_| !plan.lacks_dhcp);
+        if block.is_some() && subnet.length > 16 {
+            return Err(
+                "an overlay needs a /16 or larger, since each node leases from a /24 of its own",
+            );
+        }
+        let address = Ipv4Addr::from_bits(
+            ipv4(subnet.address)
+                .ok_or("the subnet must be IPv4")?
+                .to_bits()
+                + 1,
+        );
+        // The same on every node, so that a workload keeps its gateway when it moves.
+        let hardware = Mac(0x0267 << 32 | u64::from(address.to_bits()));
+        let port = self
+            .fabric
+            .add_port(network, PortKind::Gateway, "gateway")?;
+        self.fabric.ports[port].hardware = Some(hardware);
+        let (switch, stack) = (
+            &mut self.fabric.switches[network],
+            &mut *self.inlet.out.stack,
+        );
+        let mut own = links::interface(
+            &switch.name,
+            CARDS + network,
+            Tenant::KERNEL,
+            EthernetAddress(hardware.bytes()),
+        );
+        let prefix = Prefix::new(address.into(), subnet.length);
+        (own.is_up, own.port_mtu) = (true, switch.mtu());
+        own.ipv4.push(prefix).map_err(|_| NO_ROOM)?;
+        let interface = stack.interfaces.add(own).map_err(|_| NO_ROOM)?;
+        let leases = (!plan.lacks_dhcp).then(|| {
+            LeasePool::new(
+                (address, subnet.length),
+                block.unwrap_or(0),
+                &switch.name,
+                switch.mtu(),
+            )
+        });
+        switch.gateway = Some(Gateway {
+            port,
+            interface,
+            address,
+            subnet,
+            has_nat: plan.has_nat,
+            leases,
+        });
+        let route = RouteEntry {
+            prefix,
+            gateway: None,
+            interface,
+            source: RouteSource::Address,
+        };
+        stack.routes.add(route).map_err(|_| NO_ROOM)
+    }
+
+    /// Connects a card, reserves a port for a workload, or gives a port other settings.
+    pub(super) fn connect(
+        &mut self,
+        network: usize,
+        name: &str,
+        settings: PortSettings,
+    ) -> Result<(), &'static str> {
+        let known = self.fabric.port_named(network, name);
+        let others = self
+            .fabric
+            .members(network)
+            .filter(|(index, _)| Some(*index) != known);
+        let vlans: BTreeSet<u16> = others
+            .flat_map(|(_, it)| it.settings.vlans())
+            .chain(settings.vlans())
+            .collect();
+        let is_gateway = known.is_some_and(|it| self.fabric.ports[it].kind == PortKind::Gateway);
+        let reads_frames = settings.class.is_some() || settings.vlans().ne([1]);
+        refuse_if([
+            (
+                vlans.len() > VLANS_MAX,
+                "a network has at most 16 VLANs; see network vlans",
+            ),
+            (
+                is_gateway && !settings.tagged.is_empty(),
+                "the gateway is in one VLAN; use --access",
+            ),
+            (
+                reads_frames && self.fabric.switches[network].is_direct,
+                "a direct network has no VLANs or classes",
+            ),
+        ])?;
+        let index = match (known, self.fabric.card(name)) {
+            (Some(index), _) => index,
+            (None, Some(card)) => self.check_card(network, card).map(|()| card)?,
+            _ if is_card_name(name) => return Err(NO_CARD),
+            _ if !is_label(&name.replace(['_', '.'], "-")) => {
+                return Err("invalid name of a port; use that of a card or a virtual machine");
+            }
+            _ => self.fabric.add_port(network, PortKind::Workload, name)?,
+        };
+        let port = &mut self.fabric.ports[index];
+        (port.network, port.settings, port.is_kept) = (Some(network), settings, true);
+        self.fabric.switches[network]
+            .addresses
+            .forget(|at, _| at.index() == index);
+        Ok(())
+    }
+
+    fn check_card(&self, network: usize, card: usize) -> Result<(), &'static str> {
+        let stack = &self.inlet.out.stack;
+        let has_address = stack
+            .interfaces
+            .iter()
+            .any(|(_, it)| it.port() == Some(card) && !it.ipv4.is_empty());
+        self.fabric.check_room(network)?;
+        refuse_if([
+            (
+                self.fabric.ports[card].network.is_some(),
+                "that card belongs to another network; see network ports",
+            ),
+            (
+                stack.stations.are_behind(card),
+                "virtual machines share that card; stop them first",
+            ),
+            (
+                has_address && self.fabric.switches[network].is_direct,
+                "the node has an address on that card, and a direct network would cut it off",
+            ),
+        ])
+    }
+}
+
+fn is_card_name(name: &str) -> bool {
+    name.strip_prefix("eth")
+        .is_some_and(|rest| rest.starts_with(|it: char| it.is_ascii_digit()))
+}

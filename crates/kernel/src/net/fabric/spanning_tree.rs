@@ -1,0 +1,385 @@
+//! The rapid spanning tree (IEEE 802.1D-2004, 17); classic with old neighbours.
+//!
+//! Invariant: a port away from the root forwards only after its neighbour has agreed, after two
+//! forward delays, or if no bridge was ever heard on it.
+
+use super::CARDS;
+use super::bpdu::*;
+use super::headers::Mac;
+use super::switch::UPLINKS;
+use crate::base::time::{Duration, Instant};
+
+/// Of a gigabit link (table 17-3).
+const LINK_COST: u32 = 20_000;
+const OWN_TIMES: TreeTimes = TreeTimes {
+    age: 0,
+    max_age: 20,
+    hello: 2,
+    forward_delay: 15,
+};
+/// A port that hears no bridge for so long leads to hosts.
+const EDGE_AFTER: Duration = Duration::from_secs(3);
+const PAUSE_LEAST: Duration = Duration::from_millis(50);
+
+/// As messages number them.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum PortRole {
+    Disabled,
+    Alternate,
+    Root,
+    Designated,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum PortState {
+    Discarding,
+    Learning,
+    Forwarding,
+}
+
+impl PortRole {
+    pub const fn name(self) -> &'static str {
+        ["disabled", "alternate", "root", "designated"][self as usize]
+    }
+}
+
+impl PortState {
+    pub const fn name(self) -> &'static str {
+        ["discarding", "learning", "forwarding"][self as usize]
+    }
+}
+
+#[derive(Clone, Copy)]
+pub struct TreePort {
+    pub role: PortRole,
+    pub state: PortState,
+    since: Instant,
+    /// Whether the bridge behind it is rapid; `None` if there is none.
+    pub is_rapid: Option<bool>,
+    /// What a better bridge says on the link, and until when that holds.
+    heard: Option<(Bpdu, Instant)>,
+    /// Nothing behind it leads to the root, as far as the present way to the root goes.
+    is_safe: bool,
+    /// It tells of a change of the topology until then.
+    change_until: Instant,
+    /// Flags that the next message owes the neighbour.
+    owed: u8,
+    has_news: bool,
+    sent_at: Instant,
+}
+
+const DISABLED: TreePort = TreePort {
+    role: PortRole::Disabled,
+    state: PortState::Discarding,
+    since: Instant::ZERO,
+    is_rapid: None,
+    heard: None,
+    is_safe: false,
+    change_until: Instant::ZERO,
+    owed: 0,
+    has_news: false,
+    sent_at: Instant::ZERO,
+};
+
+pub struct SpanningTree {
+    /// What this bridge offers to others.
+    pub path: RootPath,
+    times: TreeTimes,
+    pub ports: [TreePort; UPLINKS],
+    /// Ports whose addresses and flows the switch must forget.
+    pub stale: [bool; UPLINKS],
+    pub changes: u64,
+}
+
+fn seconds(count: u8) -> Duration {
+    Duration::from_secs(count.into())
+}
+
+impl SpanningTree {
+    pub fn new(priority: u16, hardware: Mac) -> Self {
+        let bridge = u64::from(priority) << 48 | hardware.0;
+        Self {
+            path: RootPath {
+                root: bridge,
+                cost: 0,
+                bridge,
+                port: 0,
+            },
+            times: OWN_TIMES,
+            ports: [DISABLED; UPLINKS],
+            stale: [false; UPLINKS],
+            changes: 0,
+        }
+    }
+
+    pub fn set_link(&mut self, now: Instant, index: usize, is_up: bool) {
+        if is_up == (self.ports[index].role == PortRole::Disabled) {
+            let role = if is_up {
+                PortRole::Designated
+            } else {
+                PortRole::Disabled
+            };
+            self.ports[index] = TreePort {
+                role,
+                since: now,
+                has_news: is_up,
+                ..DISABLED
+            };
+            self.choose_roles(now);
+        }
+    }
+
+    pub fn on_message(&mut self, now: Instant, index: usize, message: Bpdu) {
+        let port = &mut self.ports[index];
+        if port.role == PortRole::Disabled {
+            return;
+        }
+        port.is_rapid = Some(message.kind == BpduKind::Rapid);
+        let role = message.flags >> ROLE_SHIFT & 3;
+        match message.kind {
+            BpduKind::Notice if port.role == PortRole::Designated => {
+                (port.owed, port.has_news) = (CHANGE_HEARD, true);
+                self.tell_change(now, index);
+                self.spread_change(now, index);
+            }
+            BpduKind::Notice => {}
+            BpduKind::Rapid if role != PortRole::Designated as u8 => {
+                self.on_answer(now, index, &message)
+            }
+            BpduKind::Rapid | BpduKind::Classic => self.on_offer(now, index, message),
+        }
+        if message.flags & CHANGE_HEARD != 0 {
+            self.ports[index].change_until = now;
+        }
+        if message.flags & CHANGE != 0 && self.ports[index].state == PortState::Forwarding {
+            self.spread_change(now, index);
+        }
+    }
+
+    /// A neighbour offers its way to the root.
+    fn on_offer(&mut self, now: Instant, index: usize, message: Bpdu) {
+        let port = &mut self.ports[index];
+        if port
+            .heard
+            .is_none_or(|(old, _)| message.path < old.path || is_same_sender(&old, &message))
+        {
+            let lasts = match message.kind {
+                BpduKind::Rapid => 3 * message.times.hello,
+                _ => message.times.max_age - message.times.age,
+            };
+            port.heard = Some((message, now + seconds(lasts)));
+            self.choose_roles(now);
+        }
+        let port = &mut self.ports[index];
+        if port.role == PortRole::Designated {
+            port.has_news = true;
+        } else if message.flags & PROPOSAL != 0 {
+            (port.owed, port.has_news) = (AGREEMENT, true);
+            if port.role == PortRole::Root {
+                self.block_unsafe_ports(now);
+            }
+        }
+    }
+
+    /// A neighbour accepts that this port serves the link.
+    fn on_answer(&mut self, now: Instant, index: usize, message: &Bpdu) {
+        if self.ports[index]
+            .heard
+            .take_if(|(old, _)| is_same_sender(old, message))
+            .is_some()
+        {
+            self.choose_roles(now);
+        }
+        // In a tunnel one peer cannot agree for all.
+        let agrees = message.flags & AGREEMENT != 0 && index < CARDS;
+        let is_current = message.path.root == self.path.root && message.path > self.offer(index);
+        if agrees && is_current && self.ports[index].role == PortRole::Designated {
+            self.set_state(now, index, PortState::Forwarding);
+        }
+    }
+
+    fn block_unsafe_ports(&mut self, now: Instant) {
+        for index in 0..UPLINKS {
+            let port = &self.ports[index];
+            if port.role == PortRole::Designated && !port.is_safe && port.is_rapid.is_some() {
+                self.set_state(now, index, PortState::Discarding);
+            }
+        }
+    }
+
+    const fn offer(&self, index: usize) -> RootPath {
+        RootPath {
+            port: 0x8001 + index as u16,
+            ..self.path
+        }
+    }
+
+    fn choose_roles(&mut self, now: Instant) {
+        let before = self.path;
+        let heard = self
+            .ports
+            .iter()
+            .enumerate()
+            .filter_map(|(index, it)| Some((index, it.heard?.0)));
+        let heard =
+            heard.filter(|(_, it)| it.path.bridge != before.bridge && it.path.root < before.bridge);
+        let best = heard.min_by_key(|(_, it)| it.path);
+        (self.path.root, self.path.cost, self.times) = match best {
+            Some((_, Bpdu { path, times, .. })) => (
+                path.root,
+                path.cost.saturating_add(LINK_COST),
+                TreeTimes {
+                    age: times.age + 1,
+                    ..times
+                },
+            ),
+            None => (before.bridge, 0, OWN_TIMES),
+        };
+        for index in 0..UPLINKS {
+            let offer = self.offer(index);
+            let port = &mut self.ports[index];
+            let (role, state) = match port.heard {
+                _ if port.role == PortRole::Disabled => continue,
+                _ if best.is_some_and(|(root, _)| root == index) => {
+                    (PortRole::Root, PortState::Forwarding)
+                }
+                Some((other, _)) if other.path < offer => {
+                    (PortRole::Alternate, PortState::Discarding)
+                }
+                _ => (PortRole::Designated, PortState::Discarding),
+            };
+            if role == PortRole::Designated {
+                port.heard = None;
+                port.has_news |= self.path != before || port.role != role;
+                port.is_safe &= self.path <= before;
+            }
+            if port.role != role {
+                (port.role, port.since, port.owed) = (role, now, 0);
+                self.set_state(now, index, state);
+            }
+        }
+    }
+
+    fn set_state(&mut self, now: Instant, index: usize, state: PortState) {
+        let port = &mut self.ports[index];
+        port.is_safe = state == PortState::Forwarding;
+        if port.state == state {
+            return;
+        }
+        (port.state, port.since, port.has_news) = (state, now, true);
+        self.stale[index] = true;
+        if state == PortState::Forwarding && port.is_rapid.is_some() {
+            self.changes += 1;
+            self.tell_change(now, index);
+            self.spread_change(now, index);
+        }
+    }
+
+    fn tell_change(&mut self, now: Instant, index: usize) {
+        let port = &mut self.ports[index];
+        let lasts = match port.is_rapid {
+            Some(false) => self.times.max_age + self.times.forward_delay,
+            _ => self.times.hello + 1,
+        };
+        if port.change_until <= now {
+            (port.change_until, port.has_news) = (now + seconds(lasts), true);
+        }
+    }
+
+    /// Hosts behind other bridges may be behind port `from` now.
+    fn spread_change(&mut self, now: Instant, from: usize) {
+        for index in (0..UPLINKS).filter(|it| *it != from) {
+            let port = &self.ports[index];
+            if port.is_rapid.is_some() && port.state == PortState::Forwarding {
+                self.stale[index] = true;
+                self.tell_change(now, index);
+            }
+        }
+    }
+
+    /// Does what is due; returns a message with its port until there is none.
+    pub fn step(&mut self, now: Instant) -> Option<(usize, Bpdu)> {
+        for index in 0..UPLINKS {
+            if self.ports[index]
+                .heard
+                .take_if(|(_, until)| *until <= now)
+                .is_some()
+            {
+                self.choose_roles(now);
+            }
+            if let Some((_, state)) = self.next_state(index).filter(|(at, _)| *at <= now) {
+                self.set_state(now, index, state);
+            }
+        }
+        (0..UPLINKS).find_map(|index| {
+            self.send_at(index).filter(|at| *at <= now)?;
+            Some((index, self.message(now, index)?))
+        })
+    }
+
+    fn next_state(&self, index: usize) -> Option<(Instant, PortState)> {
+        let port = Some(&self.ports[index]).filter(|it| it.role == PortRole::Designated)?;
+        let delayed = port.since + seconds(self.times.forward_delay);
+        match port.state {
+            PortState::Forwarding => None,
+            _ if port.is_rapid.is_none() => Some((port.since + EDGE_AFTER, PortState::Forwarding)),
+            PortState::Discarding => Some((delayed, PortState::Learning)),
+            PortState::Learning => Some((delayed, PortState::Forwarding)),
+        }
+    }
+
+    fn send_at(&self, index: usize) -> Option<Instant> {
+        let port = Some(&self.ports[index]).filter(|it| it.role != PortRole::Disabled)?;
+        Some(
+            port.sent_at
+                + if port.has_news {
+                    PAUSE_LEAST
+                } else {
+                    seconds(self.times.hello)
+                },
+        )
+    }
+
+    fn message(&mut self, now: Instant, index: usize) -> Option<Bpdu> {
+        let path = self.offer(index);
+        let port = &mut self.ports[index];
+        (port.sent_at, port.has_news) = (now, false);
+        let is_changing = now < port.change_until && port.role != PortRole::Alternate;
+        let flags = core::mem::take(&mut port.owed) | if is_changing { CHANGE } else { 0 };
+        let serves = port.role == PortRole::Designated;
+        let proposal = if serves { PROPOSAL } else { 0 };
+        let state = [proposal, proposal | LEARNING, LEARNING | FORWARDING][port.state as usize];
+        let (kind, flags) = match port.is_rapid {
+            Some(false) if serves => (BpduKind::Classic, flags),
+            Some(false) => is_changing.then_some((BpduKind::Notice, 0))?,
+            _ if serves || flags != 0 => (
+                BpduKind::Rapid,
+                flags | state | (port.role as u8) << ROLE_SHIFT,
+            ),
+            _ => return None,
+        };
+        Some(Bpdu {
+            kind,
+            flags,
+            path,
+            times: self.times,
+        })
+    }
+
+    pub fn next_deadline(&self) -> Option<Instant> {
+        let of_port = |index: usize| {
+            let expiry = self.ports[index].heard.map(|(_, until)| until);
+            [
+                expiry,
+                self.next_state(index).map(|(at, _)| at),
+                self.send_at(index),
+            ]
+        };
+        (0..UPLINKS).flat_map(of_port).flatten().min()
+    }
+}
+
+/// A bridge may change its priority and stay the same.
+fn is_same_sender(one: &Bpdu, other: &Bpdu) -> bool {
+    one.path.bridge << 16 == other.path.bridge << 16 && one.path.port == other.path.port
+}

@@ -1,0 +1,206 @@
+//! One virtual network: its settings, its state, and what its switch knows.
+
+use super::addresses::AddressTable;
+use super::classes::Pace;
+use super::headers::Mac;
+use super::leases::LeasePool;
+use super::mirror::MirrorRing;
+use super::port::{Attachment, PortKind};
+use super::spanning_tree::{PortRole, PortState, SpanningTree};
+use super::tunnel::Tunnel;
+use super::{CARDS, Fabric};
+use crate::base::time::Duration;
+use crate::net::address::Prefix;
+use alloc::collections::BTreeSet;
+use alloc::string::String;
+use core::net::Ipv4Addr;
+
+/// The cards, and the tunnel.
+pub const UPLINKS: usize = CARDS + 1;
+
+/// The number of a card or a tunnel among the uplinks of its switch.
+pub fn uplink_of(port: usize) -> usize {
+    port.min(CARDS)
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum NetworkState {
+    /// Nothing is connected.
+    Created,
+    /// The spanning tree has not settled, or the overlay has no peer.
+    Configuring,
+    Active,
+    Suspended,
+    /// It has uplinks, and all of them are down.
+    Failed,
+    /// Deleted, but workloads are still attached.
+    Deactivating,
+    Destroyed,
+}
+
+impl NetworkState {
+    pub const fn name(self) -> &'static str {
+        [
+            "created",
+            "configuring",
+            "active",
+            "suspended",
+            "failed",
+            "deactivating",
+            "destroyed",
+        ][self as usize]
+    }
+}
+
+/// The node's interface in a network.
+pub struct Gateway {
+    pub port: usize,
+    pub interface: usize,
+    pub address: Ipv4Addr,
+    pub subnet: Prefix,
+    pub has_nat: bool,
+    pub leases: Option<LeasePool>,
+}
+
+pub struct Switch {
+    pub name: String,
+    /// What commands have made it: active, suspended, deactivating or destroyed.
+    pub wanted: NetworkState,
+    pub is_direct: bool,
+    pub ageing: Duration,
+    /// Of all that enters.
+    pub limit: Pace,
+    pub addresses: AddressTable,
+    pub tree: Option<SpanningTree>,
+    pub gateway: Option<Gateway>,
+    pub tunnel: Option<Tunnel>,
+    pub mirror: Option<MirrorRing>,
+}
+
+impl Switch {
+    pub fn new(name: &str, wanted: NetworkState) -> Self {
+        Self {
+            name: name.into(),
+            wanted,
+            is_direct: false,
+            ageing: Duration::from_secs(300),
+            limit: Pace::default(),
+            addresses: AddressTable::default(),
+            tree: None,
+            gateway: None,
+            tunnel: None,
+            mirror: None,
+        }
+    }
+
+    pub fn exists(&self) -> bool {
+        self.wanted != NetworkState::Destroyed
+    }
+
+    pub const fn is_running(&self) -> bool {
+        matches!(
+            self.wanted,
+            NetworkState::Active | NetworkState::Deactivating
+        )
+    }
+
+    pub fn mtu(&self) -> usize {
+        1500 - self.tunnel.as_ref().map_or(0, Tunnel::overhead_bytes)
+    }
+}
+
+impl Fabric {
+    pub(super) fn kind_of(&self, network: usize) -> &'static str {
+        match &self.switches[network] {
+            switch if switch.is_direct => "direct",
+            switch if switch.tunnel.is_some() => "overlay",
+            _ if self.members(network).any(|(_, it)| it.is_uplink()) => "bridged",
+            _ => "isolated",
+        }
+    }
+
+    pub(super) fn state_of(&self, network: usize) -> NetworkState {
+        let switch = &self.switches[network];
+        let mut ports = self.members(network).map(|(_, it)| it);
+        let mut uplinks = ports.clone().filter(|it| it.is_uplink()).peekable();
+        let mut tree = switch.tree.iter().flat_map(|it| &it.ports);
+        if switch.wanted != NetworkState::Active {
+            switch.wanted
+        } else if uplinks.peek().is_some() && uplinks.all(|it| !it.is_up) {
+            NetworkState::Failed
+        } else if tree
+            .any(|it| it.role == PortRole::Designated && it.state != PortState::Forwarding)
+            || switch.tunnel.as_ref().is_some_and(|it| it.peers.is_empty())
+        {
+            NetworkState::Configuring
+        } else if ports.any(|it| it.is_up && it.kind != PortKind::Gateway) {
+            NetworkState::Active
+        } else {
+            NetworkState::Created
+        }
+    }
+
+    pub(super) fn port_state(&self, index: usize) -> PortState {
+        let port = &self.ports[index];
+        let switch = port.network.map(|it| &self.switches[it]);
+        match switch
+            .filter(|it| it.is_running() && port.is_up)
+            .map(|it| &it.tree)
+        {
+            None => PortState::Discarding,
+            Some(Some(tree)) if port.is_uplink() => tree.ports[uplink_of(index)].state,
+            Some(_) => PortState::Forwarding,
+        }
+    }
+
+    /// May a frame of that VLAN go from one port to another?
+    pub(super) fn leads(&self, from: usize, to: usize, vlan: u16) -> bool {
+        use PortKind::{Gateway, Tunnel};
+        let (one, other) = (&self.ports[from], &self.ports[to]);
+        // Every node of an overlay has the same gateway, for its own hosts only.
+        from != to
+            && one.network == other.network
+            && !matches!(
+                (one.kind, other.kind),
+                (Gateway, Tunnel) | (Tunnel, Gateway)
+            )
+            && other.settings.vlans().any(|it| it == vlan)
+            && self.port_state(to) == PortState::Forwarding
+    }
+
+    /// The workload or gateway with this address.
+    pub(super) fn owner_of(&self, network: usize, hardware: Mac) -> Option<usize> {
+        self.members(network)
+            .find(|(_, it)| it.hardware == Some(hardware))
+            .map(|(index, _)| index)
+    }
+
+    pub(super) fn locate(&self, network: usize, vlan: u16, hardware: Mac) -> Option<Attachment> {
+        let learned = || {
+            Some(
+                self.switches[network]
+                    .addresses
+                    .all
+                    .get(&(vlan, hardware))?
+                    .0,
+            )
+        };
+        self.owner_of(network, hardware)
+            .map(Attachment::at)
+            .or_else(learned)
+    }
+
+    pub(super) fn vlans_of(&self, network: usize) -> BTreeSet<u16> {
+        self.members(network)
+            .flat_map(|(_, it)| it.settings.vlans())
+            .collect()
+    }
+
+    /// The network whose gateway is this interface of the node.
+    pub(super) fn gateway_at(&self, interface: usize) -> Option<(usize, &Gateway)> {
+        let mut all = self
+            .networks()
+            .filter_map(|(index, it)| Some((index, it.gateway.as_ref()?)));
+        all.find(|(_, it)| it.interface == interface)
+    }
+}

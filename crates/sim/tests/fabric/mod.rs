@@ -1,0 +1,8 @@
+//! Virtual networks of whole kernels, with the test as every host.
+
+mod hostile;
+mod overlays;
+mod queues;
+mod routing;
+mod site;
+mod switching;

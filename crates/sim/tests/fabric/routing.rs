@@ -1,0 +1,138 @@
+//! The gateway: leases, names, NAT, port forwards, routes, ICMP errors.
+
+use super::site::{Host::Wire, *};
+
+/// A machine at 10.88.0.2, with the hardware addresses from it to its gateway and from 192.0.2.99 to the node.
+fn web() -> (Site, Host, (Mac, Mac), (Mac, Mac)) {
+    let mut site = Site::single(&["network create web --nat"]);
+    let machine = site.attach(0, 1, "web");
+    assert_eq!(site.lease(machine, mac(1)), [10, 88, 0, 2]);
+    let gateway = site.introduce(machine, mac(1), [10, 88, 0, 2]);
+    let card = site.introduce(Wire(0), mac(99), [192, 0, 2, 99]);
+    (site, machine, (mac(1), gateway), (mac(99), card))
+}
+
+/// What the node sends to the host with these addresses.
+fn routed((host, node): (Mac, Mac), from: &str, to: &str, payload: &[u8]) -> [Vec<u8>; 1] {
+    [with_byte(udp((node, host), from, to, payload), TTL, 63)]
+}
+
+fn public_end(frame: &[u8]) -> String {
+    format!("192.0.2.1:{}", u16::from_be_bytes([frame[34], frame[35]]))
+}
+
+#[test]
+fn nat_lets_in_replies_and_errors_and_nothing_else() {
+    let (mut site, machine, inside, outside) = web();
+    let (own, server) = ("10.88.0.2:5000", "192.0.2.99:7");
+    let question = udp(inside, own, server, b"?");
+    let sent = site.carry(machine, &question, Wire(0));
+    let public = public_end(&sent[0]);
+    assert_eq!(sent, routed(outside, &public, server, b"?"));
+    let reply = udp(outside, server, &public, b"!");
+    assert_eq!(
+        site.carry(Wire(0), &reply, machine),
+        routed(inside, server, own, b"!")
+    );
+    let error = |macs, to: [u8; 4], about: &[u8]| {
+        packet(
+            macs,
+            [[192, 0, 2, 99].into(), to.into()],
+            1,
+            &[&[3, 3, 0, 0, 0, 0, 0, 0], &about[14..]].concat(),
+        )
+    };
+    let expected = error(
+        (inside.1, inside.0),
+        [10, 88, 0, 2],
+        &with_byte(question.clone(), TTL, 63),
+    );
+    assert_eq!(
+        site.carry(Wire(0), &error(outside, [192, 0, 2, 1], &sent[0]), machine),
+        [with_byte(expected, TTL, 63)]
+    );
+    for uninvited in [
+        udp(outside, "192.0.2.99:8", &public, b""),
+        udp(outside, server, own, b""),
+    ] {
+        assert!(site.carry(Wire(0), &uninvited, machine).is_empty());
+    }
+    assert!(
+        site.carry(machine, &udp(inside, "192.0.2.7:1", server, b""), Wire(0))
+            .is_empty()
+    );
+    assert_eq!(
+        site.carry(machine, &with_byte(question, TTL, 1), machine)[0][34],
+        11
+    );
+    let too_large = site.carry(machine, &udp(inside, own, server, &[0; 1500]), machine);
+    assert_eq!(
+        (&too_large[0][34..36], &too_large[0][40..42]),
+        (&[3, 4][..], &1500_u16.to_be_bytes()[..])
+    );
+    site.pass(122_000_000);
+    assert!(site.carry(Wire(0), &reply, machine).is_empty());
+}
+
+#[test]
+fn a_forward_works_while_a_machine_opens_all_the_connections_it_may() {
+    let (mut site, machine, inside, outside) = web();
+    for port in 1..=5000 {
+        site.send(
+            machine,
+            &udp(inside, &format!("10.88.0.2:{port}"), "192.0.2.99:7", b""),
+        );
+        site.pass(10);
+    }
+    assert!(site.count(0, "too many connections") >= 904);
+    site.ask(0, "network nat add udp 8053 10.88.0.2:53");
+    let (client, public, own) = ("192.0.2.99:4000", "192.0.2.1:8053", "10.88.0.2:53");
+    let request = udp(outside, client, public, b"?");
+    assert_eq!(
+        site.carry(Wire(0), &request, machine),
+        routed(inside, client, own, b"?")
+    );
+    assert_eq!(
+        site.carry(machine, &udp(inside, own, client, b"!"), Wire(0)),
+        routed(outside, public, client, b"!")
+    );
+    site.ask(0, "network nat remove udp 8053");
+    assert!(site.carry(Wire(0), &request, machine).is_empty());
+}
+
+#[test]
+fn networks_share_packets_and_names_only_with_a_route() {
+    let (mut site, machine, inside, outside) = web();
+    site.ask(0, "network create db --subnet 10.9.0.0/24");
+    let other = site.attach(0, 2, "db");
+    let address = site.lease(other, mac(2));
+    site.introduce(other, mac(2), address);
+    let asking = |name| udp(inside, "10.88.0.2:999", "10.88.0.1:53", &query(name));
+    for (command, is_open) in [
+        ("network", false),
+        ("network routes add web db", true),
+        ("network routes remove db web", false),
+    ] {
+        site.ask(0, command);
+        assert_eq!(
+            site.carry(
+                machine,
+                &udp(inside, "10.88.0.2:1", "10.9.0.2:2", b""),
+                other
+            )
+            .len(),
+            usize::from(is_open)
+        );
+        assert_eq!(
+            site.carry(machine, &asking("vm2.db.internal"), machine)[0].ends_with(&address),
+            is_open
+        );
+    }
+    assert!(site.carry(machine, &asking("VM1"), machine)[0].ends_with(&[10, 88, 0, 2]));
+    let sent = site.carry(machine, &asking("example.org"), Wire(0));
+    let answer = udp(outside, "192.0.2.99:53", &public_end(&sent[0]), b"!");
+    assert_eq!(
+        site.carry(Wire(0), &answer, machine),
+        routed(inside, "10.88.0.1:53", "10.88.0.2:999", b"!")
+    );
+}

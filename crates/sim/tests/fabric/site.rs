@@ -1,0 +1,311 @@
+//! Nodes with four cards each, and hosts that send what the test builds.
+
+use rayos_kernel::base::time::Duration;
+use rayos_kernel::net::checksum::checksum;
+use rayos_kernel::net::network::Network;
+use rayos_kernel::net::transport::seal;
+use rayos_sim::segment::{Segment, SegmentPort};
+use rayos_sim::{Settings, World};
+use serde_json::Value;
+use std::net::{Ipv4Addr, SocketAddrV4};
+
+pub type Mac = [u8; 6];
+pub const ALL: Mac = [0xff; 6];
+
+pub const fn mac(number: u32) -> Mac {
+    let [a, b, c, d] = number.to_be_bytes();
+    [2, 0, a, b, c, d]
+}
+
+#[derive(Clone, Copy, PartialEq, Debug)]
+pub enum Host {
+    /// Whoever is on that segment.
+    Wire(usize),
+    /// A virtual machine of a node, with the number of its address.
+    Machine(usize, u32),
+}
+
+pub struct Site {
+    pub world: World,
+    pub segments: Vec<Segment>,
+    wires: Vec<SegmentPort>,
+}
+
+impl Site {
+    /// Each node with the segments of its cards. Node `n` has 192.0.2.`n+1` on the first.
+    pub fn new(nodes: &[[usize; 4]], is_cluster: bool) -> Self {
+        let count = nodes.iter().flatten().max().unwrap() + 1;
+        let segments: Vec<_> = (0..count as u64).map(Segment::new).collect();
+        // Cards get their addresses from their places on a segment.
+        for (index, segment) in segments.iter().enumerate() {
+            (0..4 * index).for_each(|_| segment.set_plugged(segment.join("").station(), false));
+        }
+        let machines = nodes.iter().zip(1..).map(|(cards, node)| {
+            let cluster = format!("node={node} cluster-key=key-of-the-site");
+            let cluster = if is_cluster { &cluster } else { "" };
+            Settings {
+                seed: node,
+                command_line: format!("shell=framed ip=192.0.2.{node}/24 dns=192.0.2.99 {cluster}"),
+                segments: cards.iter().map(|it| segments[*it].clone()).collect(),
+                ..Settings::default()
+            }
+        });
+        let mut world = World::new(machines.collect());
+        world.run_for(Duration::from_secs(20));
+        let wires = segments.iter().map(|it| it.join("host")).collect();
+        Self {
+            world,
+            segments,
+            wires,
+        }
+    }
+
+    pub fn single(commands: &[&str]) -> Self {
+        let mut site = Self::new(&[[0, 1, 2, 3]], false);
+        commands.iter().for_each(|it| _ = site.ask(0, it));
+        site
+    }
+
+    pub fn ask(&mut self, node: usize, line: &str) -> String {
+        let answer = self.world.ask(node, line);
+        assert!(answer.has_succeeded, "{line}: {}", answer.text);
+        answer.text
+    }
+
+    pub fn report(&mut self, node: usize, line: &str) -> Value {
+        serde_json::from_str::<Value>(&self.ask(node, &format!("{line} | json"))).unwrap()["report"]
+            .take()
+    }
+
+    /// A counter of the data path, or the frames that it has dropped for this reason.
+    pub fn count(&mut self, node: usize, name: &str) -> u64 {
+        let report = self.report(node, "netio");
+        let dropped = report[1]["rows"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .find(|it| it[0] == name);
+        dropped
+            .map_or(&report[0]["fields"][name], |it| &it[1])
+            .as_u64()
+            .unwrap_or(0)
+    }
+
+    pub fn network(&mut self, node: usize) -> &mut Network {
+        self.world.kernel(node).around().get_mut()
+    }
+
+    /// Its name is `vm` and its number.
+    pub fn attach(&mut self, node: usize, number: u32, network: &str) -> Host {
+        self.network(node)
+            .attach_workload(&format!("vm{number}"), network, mac(number))
+            .unwrap();
+        Host::Machine(node, number)
+    }
+
+    pub fn send(&mut self, host: Host, frame: &[u8]) {
+        match host {
+            Host::Wire(segment) => self.wires[segment].send(frame),
+            Host::Machine(node, _) => {
+                self.world
+                    .kernel(node)
+                    .around()
+                    .with(|network: &mut Network, around| {
+                        network.send_from_station(
+                            around.now(),
+                            (&mut around.machine, &mut around.handlers),
+                            frame,
+                        )
+                    });
+                self.world.wake(node);
+            }
+        }
+    }
+
+    pub fn heard(&mut self, host: Host) -> Vec<Vec<u8>> {
+        let next = || match host {
+            Host::Wire(segment) => self.wires[segment].fetch(),
+            Host::Machine(node, number) => {
+                Some(self.network(node).take_for_station(mac(number))?.bytes)
+            }
+        };
+        std::iter::from_fn(next).collect()
+    }
+
+    pub fn pass(&mut self, micros: u64) {
+        self.world.run_for(Duration::from_micros(micros));
+    }
+
+    /// What `to` hears within a millisecond after `from` has sent a frame.
+    pub fn carry(&mut self, from: Host, frame: &[u8], to: Host) -> Vec<Vec<u8>> {
+        self.heard(to);
+        self.send(from, frame);
+        self.pass(1000);
+        self.heard(to)
+    }
+
+    /// How often the frame arrives unchanged.
+    pub fn copies(&mut self, from: Host, frame: &[u8], to: Host) -> usize {
+        self.carry(from, frame, to)
+            .iter()
+            .filter(|it| *it == frame)
+            .count()
+    }
+
+    /// A host asks for the node's address in its /24, so that both know each other.
+    pub fn introduce(&mut self, host: Host, own: Mac, [a, b, c, d]: [u8; 4]) -> Mac {
+        let request = [
+            &ALL[..],
+            &own,
+            &[8, 6, 0, 1, 8, 0, 6, 4, 0, 1],
+            &own,
+            &[a, b, c, d],
+            &[0; 6],
+            &[a, b, c, 1],
+        ];
+        self.carry(host, &request.concat(), host)[0][6..12]
+            .try_into()
+            .unwrap()
+    }
+
+    /// Gets an address by DHCP.
+    pub fn lease(&mut self, host: Host, own: Mac) -> [u8; 4] {
+        let offer = self.carry(host, &dhcp(own, &[53, 1, 1]), host).remove(0);
+        let address = &offer[58..62];
+        let ack = self
+            .carry(
+                host,
+                &dhcp(own, &[&[53, 1, 3, 50, 4], address].concat()),
+                host,
+            )
+            .remove(0);
+        assert_eq!(ack[282..285], [53, 1, 5]);
+        address.try_into().unwrap()
+    }
+
+    pub fn assert_buffers_are_home(&mut self) {
+        self.pass(40_000_000);
+        let report = self.report(0, "netio packets");
+        assert!(
+            report[0]["rows"]
+                .as_array()
+                .unwrap()
+                .iter()
+                .all(|it| it[1] == 0),
+            "{report}"
+        );
+        assert!(
+            self.world
+                .machine(0)
+                .ports
+                .iter()
+                .all(|it| it.outside() == 0)
+        );
+    }
+}
+
+/// An IPv4 packet with right checksums.
+pub fn packet(
+    (from, to): (Mac, Mac),
+    [source, destination]: [Ipv4Addr; 2],
+    protocol: u8,
+    payload: &[u8],
+) -> Vec<u8> {
+    let length = (20 + payload.len() as u16).to_be_bytes();
+    let rest = [0, 0, 0x40, 0, 64, protocol, 0, 0];
+    let mut frame = [
+        &to[..],
+        &from,
+        &[8, 0, 0x45, 0],
+        &length,
+        &rest,
+        &source.octets(),
+        &destination.octets(),
+        payload,
+    ]
+    .concat();
+    seal(
+        (source.into(), destination.into()),
+        protocol,
+        &mut frame[34..],
+        34,
+        false,
+    );
+    with_byte(frame, TTL, 64)
+}
+
+pub const TOS: usize = 15;
+pub const TTL: usize = 22;
+
+/// Changes a byte of the IP header.
+pub fn with_byte(mut frame: Vec<u8>, at: usize, value: u8) -> Vec<u8> {
+    frame[at] = value;
+    frame[24..26].fill(0);
+    let sum = checksum(&frame[14..34]);
+    frame[24..26].copy_from_slice(&sum.to_be_bytes());
+    frame
+}
+
+pub fn udp(macs: (Mac, Mac), from: &str, to: &str, payload: &[u8]) -> Vec<u8> {
+    let [from, to] = [from, to].map(|it| it.parse::<SocketAddrV4>().unwrap());
+    let head = [from.port(), to.port(), 8 + payload.len() as u16, 0].map(u16::to_be_bytes);
+    packet(
+        macs,
+        [*from.ip(), *to.ip()],
+        17,
+        &[head.as_flattened(), payload].concat(),
+    )
+}
+
+/// A datagram between two hosts of one network.
+pub fn note(from: Mac, to: Mac) -> Vec<u8> {
+    udp(
+        (from, to),
+        "10.1.0.8:8000",
+        "10.1.0.9:9000",
+        b"for your eyes only",
+    )
+}
+
+pub fn tagged(frame: &[u8], vlan: u8) -> Vec<u8> {
+    [&frame[..12], &[0x81, 0, 0, vlan], &frame[12..]].concat()
+}
+
+pub fn dhcp(own: Mac, options: &[u8]) -> Vec<u8> {
+    let message = [
+        &[1, 1, 6][..],
+        &[0; 25],
+        &own,
+        &[0; 202],
+        &[99, 130, 83, 99],
+        options,
+        &[255],
+    ];
+    udp(
+        (own, ALL),
+        "0.0.0.0:68",
+        "255.255.255.255:67",
+        &message.concat(),
+    )
+}
+
+pub fn query(name: &str) -> Vec<u8> {
+    let labels = name
+        .split('.')
+        .flat_map(|it| [it.len() as u8].into_iter().chain(it.bytes()));
+    [7, 7, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0]
+        .into_iter()
+        .chain(labels)
+        .chain([0, 0, 1, 0, 1])
+        .collect()
+}
+
+/// From the peer 192.0.2.99 to the first node, in overlay 42.
+pub fn vxlan(card: Mac, inner: &[u8]) -> Vec<u8> {
+    udp(
+        (mac(99), card),
+        "192.0.2.99:50000",
+        "192.0.2.1:4789",
+        &[&[8, 0, 0, 0, 0, 0, 42, 0], inner].concat(),
+    )
+}
