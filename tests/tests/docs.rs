@@ -21,7 +21,7 @@ use xtask::{process, workspace};
 
 const MEASURES_ALONE: &str = "it takes minutes, and measures nothing beside other tests";
 /// Commands of `sh` blocks that are not run here, each with the reason.
-const NOT_RUN: [(&str, &str); 18] = [
+const NOT_RUN: [(&str, &str); 19] = [
     ("cargo xtask test", "it is what runs this test"),
     ("cargo xtask test --host-only", "it is what runs this test"),
     ("cargo xtask test --filter editor", "it runs this test"),
@@ -31,6 +31,7 @@ const NOT_RUN: [(&str, &str); 18] = [
         "it compiles everything once more; .ci/run calls it",
     ),
     ("cargo xtask bench net", MEASURES_ALONE),
+    ("cargo xtask bench forward", MEASURES_ALONE),
     ("cargo xtask bench disk", MEASURES_ALONE),
     ("cargo xtask bench containers", MEASURES_ALONE),
     ("cargo xtask bench raft", MEASURES_ALONE),

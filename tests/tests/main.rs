@@ -39,6 +39,7 @@ mod tenants;
 mod tls;
 mod tpm;
 mod verifier;
+mod virtual_networks;
 mod wasi_suite;
 mod web_servers;
 mod xtask_commands;

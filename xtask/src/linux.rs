@@ -54,6 +54,22 @@ pub const DISK_MODULES: &[&str] = &[
     "virtio_blk",
 ];
 
+/// Bridges and VLANs.
+pub const SWITCH_MODULES: &[&str] = &["llc", "stp", "bridge", "garp", "mrp", "8021q"];
+
+/// nftables with a flowtable.
+pub const FLOWTABLE_MODULES: &[&str] = &[
+    "libcrc32c",
+    "nfnetlink",
+    "nf_tables",
+    "nf_defrag_ipv4",
+    "nf_defrag_ipv6",
+    "nf_conntrack",
+    "nf_flow_table",
+    "nf_flow_table_inet",
+    "nft_flow_offload",
+];
+
 /// What the guest's first process says on the serial line.
 pub const MARKER: &str = "first process runs";
 
@@ -132,13 +148,21 @@ pub fn take_with_libraries(root: &Path, program: &Path) -> anyhow::Result<()> {
 
 /// Drivers, as `/modules/NAME.ko`.
 pub fn take_modules(root: &Path, version: &str, names: &[&str]) -> anyhow::Result<()> {
-    fs::create_dir(root.join("modules"))?;
+    fs::create_dir_all(root.join("modules"))?;
     for name in names {
         let from = module(version, name);
         fs::copy(&from, root.join(format!("modules/{name}.ko")))
             .with_context(|| format!("cannot copy {}", from.display()))?;
     }
     Ok(())
+}
+
+/// The line of a script that loads them.
+pub fn load_modules(names: &[&str]) -> String {
+    format!(
+        "for module in {}; do {BUSYBOX} insmod /modules/$module.ko; done",
+        names.join(" ")
+    )
 }
 
 /// Packs a directory with all that is in it, and keeps the archive under this name.
@@ -250,7 +274,13 @@ pub fn fetch_kernel() -> anyhow::Result<()> {
 }
 
 fn all_modules() -> impl Iterator<Item = &'static &'static str> {
-    let lists = [NETWORK_MODULES, DISK_MODULES, GUEST_MODULES];
+    let lists = [
+        NETWORK_MODULES,
+        DISK_MODULES,
+        GUEST_MODULES,
+        SWITCH_MODULES,
+        FLOWTABLE_MODULES,
+    ];
     lists.into_iter().flatten()
 }
 

@@ -85,6 +85,12 @@ impl Namespace {
         self.ip(&format!("link set {name} up")).map(|_| ())
     }
 
+    /// Moves an interface into another namespace; a tap stays connected to its machine.
+    pub fn move_link(&self, name: &str, to: &Namespace) -> anyhow::Result<()> {
+        self.ip(&format!("link set {name} netns {}", to.holder.id()))?;
+        to.ip(&format!("link set {name} up")).map(|_| ())
+    }
+
     /// Does this work inside. Sockets that it makes stay inside wherever they are used later.
     pub fn within<T: Send>(&self, work: impl FnOnce() -> T + Send) -> anyhow::Result<T> {
         let file = File::open(&self.file).context("the network namespace is gone")?;

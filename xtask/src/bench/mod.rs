@@ -4,6 +4,7 @@ mod boot;
 mod comparison;
 mod containers;
 mod disk;
+mod forward;
 mod guest;
 mod host;
 mod keys;
@@ -18,6 +19,7 @@ mod work;
 use std::process::ExitCode;
 
 pub use comparison::{Bench, Comparison, Contender};
+pub use net::linux_guest::with_servers;
 
 use crate::doctor::{self, Purpose};
 use crate::outcome::Outcome;
@@ -50,6 +52,8 @@ enum Name {
     Containers,
     /// Disk: sequential, random and synchronous reads and writes
     Disk,
+    /// Forwarding: frames from card to card, beside Linux's bridge, flowtable and XDP
+    Forward,
     /// Shell: answers to typed keys, with and without a busy core beside it
     Keys,
     /// Load balancer and service mesh beside HAProxy and nginx
@@ -70,6 +74,7 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
         Name::Boot => boot::bench()?,
         Name::Containers => containers::bench()?,
         Name::Disk => disk::bench()?,
+        Name::Forward => forward::bench()?,
         Name::Keys => keys::bench()?,
         Name::Mesh => mesh::bench()?,
         Name::Net => net::bench()?,

@@ -20,7 +20,7 @@ struct Task {
     measure: fn(&mut Guest) -> anyhow::Result<f64>,
 }
 
-const FASTER: Promise = Promise::AtLeast(1.0);
+const FASTER: Promise = Promise::AtLeast(2.0);
 const SOONER: Promise = Promise::AtMost(1.0);
 
 const TASKS: &[Task] = &[
@@ -63,7 +63,7 @@ const TASKS: &[Task] = &[
     Task {
         conditions: "TCP round trip of a byte, P99",
         unit: Unit::Time,
-        promise: SOONER,
+        promise: Promise::AtMost(0.8),
         measure: |guest| guest.within(|| load::latency(GUEST, 99)),
     },
     Task {
