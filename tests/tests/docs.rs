@@ -34,6 +34,7 @@ const NOT_RUN: [(&str, &str); 18] = [
     ("cargo xtask bench disk", MEASURES_ALONE),
     ("cargo xtask bench containers", MEASURES_ALONE),
     ("cargo xtask bench raft", MEASURES_ALONE),
+    ("cargo xtask bench guest", MEASURES_ALONE),
     ("cargo xtask bench keys", MEASURES_ALONE),
     ("cargo xtask bench mesh", MEASURES_ALONE),
     ("cargo xtask bench bft", MEASURES_ALONE),
@@ -373,6 +374,7 @@ fn the_list_of_dependencies_is_the_one_of_cargo() {
     for folder in [
         "crates/kernel",
         "crates/compiler",
+        "crates/guest",
         "crates/image",
         "crates/sim",
         "crates/symbols",

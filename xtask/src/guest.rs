@@ -1,31 +1,53 @@
 //! `guest`: the files of a virtual machine that RayOS can start.
 
-use std::fs;
+use std::fs::{self, File};
 use std::path::{Path, PathBuf};
-use std::process::ExitCode;
+use std::process::{Command, ExitCode};
+use std::sync::Mutex;
+use std::time::Duration;
 
-use anyhow::Context;
+use anyhow::{Context, bail, ensure};
 
-use crate::linux::{self, BUSYBOX, GUEST_MODULES, Guest};
+use crate::deadline::Deadline;
+use crate::kernel::Build;
+use crate::linux::{self, BUSYBOX, GRAPHICS_MODULES, GUEST_MODULES, Guest};
 use crate::outcome::Outcome;
-use crate::workspace::Scratch;
+use crate::qemu::devices::{Device, Role};
+use crate::qemu::{Boot, Shape};
+use crate::session::Session;
+use crate::workspace::{self, Scratch};
+use crate::{cluster, process, toolchain};
 
 pub const KERNEL: &str = "vmlinuz";
 pub const RAM_DISK: &str = "initrd";
+const WITHIN: Duration = Duration::from_secs(600);
+/// A sparse file; an eighth of it is the exchange partition.
+pub const DISK_BYTES: u64 = 1 << 30;
 
-/// The first process: a shell on the serial line; the machine ends with it.
-const INIT: &str = "#!/bin/busybox sh
+/// The first process: a shell on the serial line; the machine ends with it. Variables come from the command line.
+const INIT: &str = r#"#!/bin/busybox sh
 /bin/busybox mkdir -p /proc /sys /dev /mnt /sbin /usr/bin /usr/sbin
 /bin/busybox --install -s
 mount -t proc proc /proc
 mount -t sysfs sys /sys
 mount -t devtmpfs dev /dev
 for module in MODULES; do insmod /modules/$module.ko; done
-if ip link set eth0 up 2>/dev/null; then udhcpc -i eth0 -s /lease -n -q -t 20; fi
+(dd if=/dev/input/event0 of=/dev/null bs=24 count=1 && poweroff -f) 2>/dev/null &
+/connect
+[ -z "$telnet" ] || { mkdir /dev/pts; mount -t devpts pts /dev/pts; telnetd -l /bin/sh; }
+[ ! -e /dev/fb0 ] || openvt -c 1 sh
 echo 'first process runs'
+[ -z "$shell_to" ] || nc $shell_to 2000 -e sh
 setsid cttyhack sh
 poweroff -f
-";
+"#;
+
+/// A clone runs `/connect again`, because Linux reads the hardware address only when it loads the driver.
+const CONNECT: &str = r#"#!/bin/busybox sh
+[ -z "$1" ] || { rmmod virtio_net; insmod /modules/virtio_net.ko; }
+ip link set eth0 up 2>/dev/null || exit
+if [ "$address" ]; then ip addr add $address dev eth0; else udhcpc -i eth0 -s /lease -n -q -t 20; fi
+"#;
 
 /// Sets the address that a DHCP server has given.
 const LEASE: &str = "#!/bin/busybox sh
@@ -34,39 +56,136 @@ ifconfig $interface $ip netmask $subnet
 for gateway in $router; do route add default gw $gateway; done
 ";
 
-/// Make the files of a virtual machine: Debian's kernel, and a RAM disk with busybox
+/// Draws a band of colours into the frame buffer, below the middle of the screen.
+const PAINT: &str = r#"#!/bin/busybox sh
+IFS=, read width height </sys/class/graphics/fb0/virtual_size
+awk -v w=$width 'BEGIN {
+    for (x = 0; x < w; x++) for (c = 3; c >= 0; c--) line = line sprintf("%c", 128 + 126 * cos(6.28 * (x / w - (c - 1) / 3)))
+    for (y = 0; y < 128; y++) printf "%s", line
+}' | dd of=/dev/fb0 bs=$((4 * width)) seek=$((height / 2)) 2>/dev/null
+"#;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum System {
+    /// Debian's cloud kernel, and a RAM disk with busybox
+    Debian,
+    /// The same with Debian's generic kernel, which has drivers for screen and keyboard
+    Graphical,
+    /// The guest program of crates/guest, which runs in 8 MiB
+    Small,
+}
+
+/// Make the files of a virtual machine
 #[derive(clap::Args, Debug)]
 pub struct Options {
+    /// What the machine runs
+    #[arg(value_enum, default_value = "debian")]
+    system: System,
+
     /// Where to put vmlinuz and initrd
     #[arg(short, long, value_name = "DIR", default_value = "target/guest")]
     output: PathBuf,
 }
 
 pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
-    make(&options.output)?;
+    make(options.system, &options.output)?;
     for name in [KERNEL, RAM_DISK] {
         println!("{}", options.output.join(name).display());
     }
     Ok(Outcome::Success.into())
 }
 
-pub fn make(directory: &Path) -> anyhow::Result<()> {
-    let guest = Guest::with(make_ram_disk)?;
+pub fn make(system: System, directory: &Path) -> anyhow::Result<()> {
+    // Tests share the archive in the cache.
+    static MAKING: Mutex<()> = Mutex::new(());
+    let _alone = MAKING.lock();
+    let (kernel, ram_disk) = match system {
+        System::Debian => {
+            let guest = Guest::with(|version| make_ram_disk(version, GUEST_MODULES))?;
+            (guest.kernel, fs::read(guest.initramfs)?)
+        }
+        System::Graphical => {
+            let (kernel, version) = linux::generic_kernel()?;
+            (
+                kernel,
+                fs::read(make_ram_disk(
+                    &version,
+                    &[GUEST_MODULES, GRAPHICS_MODULES].concat(),
+                )?)?,
+            )
+        }
+        System::Small => (build_program()?, Vec::new()),
+    };
     fs::create_dir_all(directory)
-        .with_context(|| format!("cannot create {}", directory.display()))?;
-    for (from, name) in [(guest.kernel, KERNEL), (guest.initramfs, RAM_DISK)] {
-        let to = directory.join(name);
-        fs::copy(&from, &to).with_context(|| format!("cannot write {}", to.display()))?;
-    }
-    Ok(())
+        .and_then(|()| fs::copy(kernel, directory.join(KERNEL)))
+        .and_then(|_| fs::write(directory.join(RAM_DISK), ram_disk))
+        .with_context(|| format!("cannot write to {}", directory.display()))
 }
 
-fn make_ram_disk(version: &str) -> anyhow::Result<PathBuf> {
+fn make_ram_disk(version: &str, modules: &[&str]) -> anyhow::Result<PathBuf> {
     let scratch = Scratch::new().context("cannot create a temporary directory")?;
     linux::take(scratch.path(), Path::new(BUSYBOX))?;
-    linux::take_modules(scratch.path(), version, GUEST_MODULES)?;
-    let init = INIT.replace("MODULES", &GUEST_MODULES.join(" "));
-    linux::write_program(&scratch.path().join("init"), &init)?;
-    linux::write_program(&scratch.path().join("lease"), LEASE)?;
+    linux::take_modules(scratch.path(), version, modules)?;
+    let init = INIT.replace("MODULES", &modules.join(" "));
+    for (name, text) in [
+        ("init", &*init),
+        ("connect", CONNECT),
+        ("lease", LEASE),
+        ("bin/paint", PAINT),
+    ] {
+        linux::write_program(&scratch.path().join(name), text)?;
+    }
     linux::pack(scratch.path(), "initramfs-guest")
+}
+
+fn build_program() -> anyhow::Result<PathBuf> {
+    let toolchain::Search::Found(toolchain) = toolchain::search() else {
+        bail!("no compiler for bare metal; run `cargo xtask doctor --install`");
+    };
+    let mut cargo = toolchain.cargo("build");
+    cargo
+        .current_dir(workspace::root().join("crates/guest"))
+        .args(["--quiet", "--locked", "--release"]);
+    ensure!(
+        process::run(&mut cargo, Deadline::after(WITHIN))?.success(),
+        "the guest program does not build"
+    );
+    Ok(workspace::target()
+        .join(toolchain::TARGET)
+        .join("release/rayos-guest"))
+}
+
+/// Makes a node's disk with the files of `directory`, and with what these commands leave on it.
+pub fn make_disk(
+    (image, bytes): (&Path, u64),
+    directory: &Path,
+    build: Build,
+    commands: &[&str],
+) -> anyhow::Result<()> {
+    File::create(image)?.set_len(bytes)?;
+    let mut shape = Shape::new(Boot::Pvh)
+        .cores(1)
+        .virtio(Device::new("disk0", Role::Disk(image.into())));
+    shape.build = build;
+    let mut session = Session::boot(&shape)?;
+    cluster::lay_out(&mut session)?;
+    for command in [&["ls"], commands, &["poweroff"]].concat() {
+        let answer = session.run(command)?;
+        ensure!(answer.ok, "{command}: {}", answer.output);
+    }
+    session.wait_for_end(WITHIN)?;
+    let mut copy =
+        Command::new(process::find_program("mcopy").context("mcopy is missing; install mtools")?);
+    copy.env("MTOOLS_SKIP_CHECK", "1")
+        .arg("-i")
+        .arg(format!("{}@@1M", image.display()));
+    copy.args([KERNEL, RAM_DISK].map(|name| directory.join(name)))
+        .arg("::");
+    let said = process::ask(&mut copy, Deadline::after(WITHIN))?;
+    ensure!(
+        said.success,
+        "cannot copy the guest's files: {}",
+        said.stderr.trim()
+    );
+    Ok(())
 }

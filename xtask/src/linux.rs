@@ -16,6 +16,7 @@ use crate::workspace;
 
 /// Packages that name the newest kernel for virtual machines: Debian's, then Ubuntu's.
 const KERNEL_PACKAGES: &[&str] = &["linux-image-cloud-amd64", "linux-image-virtual"];
+const GENERIC_PACKAGES: &[&str] = &["linux-image-amd64"];
 const KERNEL_PREFIX: &str = "vmlinuz-";
 pub const BUSYBOX: &str = "/bin/busybox";
 const ANSWER_WITHIN: Duration = Duration::from_secs(60);
@@ -42,6 +43,36 @@ pub const GUEST_MODULES: &[&str] = &[
     "failover",
     "net_failover",
     "virtio_net",
+    "virtio_console",
+    "virtio-rng",
+    "virtio_balloon",
+    "button",
+    "evdev",
+];
+
+/// The same for a host of virtual machines.
+pub const KVM_MODULES: &[&str] = &[
+    "irqbypass",
+    "kvm",
+    "kvm-amd",
+    "tun",
+    "tap",
+    "vhost_iotlb",
+    "vhost",
+    "vhost_net",
+    "llc",
+    "stp",
+    "bridge",
+];
+
+/// Screen and keyboard of a virtual machine, which only the generic kernel has.
+pub const GRAPHICS_MODULES: &[&str] = &[
+    "drm",
+    "drm_kms_helper",
+    "drm_shmem_helper",
+    "virtio_dma_buf",
+    "virtio-gpu",
+    "virtio_input",
 ];
 
 /// The same for a virtio disk.
@@ -220,7 +251,30 @@ fn needs_a_loader(elf: &[u8]) -> bool {
 
 /// Downloads the distribution's kernel package and keeps its kernel and the drivers of network devices and disks.
 pub fn fetch_kernel() -> anyhow::Result<()> {
-    let package = newest_package()?;
+    fetch(
+        KERNEL_PACKAGES,
+        &directory(),
+        &all_modules().copied().collect::<Vec<_>>(),
+    )
+}
+
+/// The distribution's kernel for all hardware and its version; it is fetched at its first use.
+pub fn generic_kernel() -> anyhow::Result<(PathBuf, String)> {
+    let place = directory().join("generic");
+    let kept = || find(&place, |name| name.starts_with(KERNEL_PREFIX));
+    if kept().is_none() {
+        fetch(
+            GENERIC_PACKAGES,
+            &place,
+            &[GUEST_MODULES, GRAPHICS_MODULES].concat(),
+        )?;
+    }
+    let version = kept().and_then(|kernel| version_of(&kernel));
+    kept().zip(version).context("the generic kernel is missing")
+}
+
+fn fetch(packages: &[&str], place: &Path, modules: &[&str]) -> anyhow::Result<()> {
+    let package = newest_package(packages)?;
     let scratch = workspace::Scratch::new().context("cannot create a temporary directory")?;
     eprintln!("+ apt-get download {package}");
     let mut download = Command::new("apt-get");
@@ -243,19 +297,24 @@ pub fn fetch_kernel() -> anyhow::Result<()> {
         bail!("{package} has no kernel in it: {}", said.stderr.trim());
     };
     let name = kernel.file_name().context("a kernel without a name")?;
-    fs::create_dir_all(directory())?;
-    fs::copy(&kernel, directory().join(name)).context("cannot store the kernel")?;
     let version = version_of(&kernel).context("a kernel without a version")?;
-    keep_modules(&unpacked.join("lib/modules").join(&version), &version)
+    keep_modules(
+        &unpacked.join("lib/modules").join(&version),
+        &version,
+        modules,
+    )?;
+    fs::create_dir_all(place)?;
+    fs::copy(&kernel, place.join(name)).context("cannot store the kernel")?;
+    Ok(())
 }
 
 fn all_modules() -> impl Iterator<Item = &'static &'static str> {
-    let lists = [NETWORK_MODULES, DISK_MODULES, GUEST_MODULES];
+    let lists = [NETWORK_MODULES, DISK_MODULES, GUEST_MODULES, KVM_MODULES];
     lists.into_iter().flatten()
 }
 
-fn keep_modules(unpacked: &Path, version: &str) -> anyhow::Result<()> {
-    for name in all_modules() {
+fn keep_modules(unpacked: &Path, version: &str, names: &[&str]) -> anyhow::Result<()> {
+    for name in names {
         let file = format!("{name}.ko");
         let Some(found) = find_below(unpacked, &file) else {
             bail!("the kernel's package has no {file} in it");
@@ -279,8 +338,8 @@ fn find_below(directory: &Path, name: &str) -> Option<PathBuf> {
 }
 
 /// The package with the kernel itself, which the package for "the newest" depends on.
-fn newest_package() -> anyhow::Result<String> {
-    for name in KERNEL_PACKAGES {
+fn newest_package(packages: &[&str]) -> anyhow::Result<String> {
+    for name in packages {
         let mut command = Command::new("apt-cache");
         command.args(["depends", "--no-recommends", "--no-suggests", name]);
         let said = process::ask(&mut command, Deadline::after(ANSWER_WITHIN))?;
@@ -297,7 +356,7 @@ fn newest_package() -> anyhow::Result<String> {
     }
     bail!(
         "apt has no package {}; run `apt-get update` as root",
-        KERNEL_PACKAGES.join(", ")
+        packages.join(", ")
     )
 }
 

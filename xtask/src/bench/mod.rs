@@ -7,6 +7,7 @@ mod disk;
 mod guest;
 mod host;
 mod keys;
+mod machines;
 mod mesh;
 mod net;
 mod quantity;
@@ -50,6 +51,8 @@ enum Name {
     Containers,
     /// Disk: sequential, random and synchronous reads and writes
     Disk,
+    /// Virtual machines: start, disk, network and computing of a Linux guest beside KVM with QEMU
+    Guest,
     /// Shell: answers to typed keys, with and without a busy core beside it
     Keys,
     /// Load balancer and service mesh beside HAProxy and nginx
@@ -70,6 +73,7 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
         Name::Boot => boot::bench()?,
         Name::Containers => containers::bench()?,
         Name::Disk => disk::bench()?,
+        Name::Guest => machines::bench()?,
         Name::Keys => keys::bench()?,
         Name::Mesh => mesh::bench()?,
         Name::Net => net::bench()?,

@@ -6,7 +6,7 @@ mod proxy;
 mod terminal_mode;
 
 use std::io::IsTerminal;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 use std::time::Duration;
 
@@ -14,12 +14,13 @@ use anyhow::{Context, bail};
 
 use crate::deadline::Deadline;
 use crate::doctor::{self, Purpose};
+use crate::guest;
 use crate::kernel::{self, Build};
 use crate::outcome::Unusable;
 use crate::process;
 use crate::qemu::devices::Role;
-use crate::qemu::forward;
 use crate::qemu::{self, Display, Machine, Payload, Platform, Shape};
+use crate::qemu::{forward, kept_disk};
 use crate::shape_options::ShapeOptions;
 use crate::workspace;
 
@@ -49,6 +50,10 @@ pub struct Options {
     #[arg(long, value_name = "FILE", conflicts_with_all = ["gdb", "display"])]
     app: Option<PathBuf>,
 
+    /// Boot from a new disk that has the virtual machine "guest", with the files that `cargo xtask guest` put there
+    #[arg(long, value_name = "DIR", conflicts_with_all = ["app", "disk", "no_devices"])]
+    guest: Option<PathBuf>,
+
     /// Arguments of the program
     #[arg(last = true, value_name = "ARGUMENT", requires = "app")]
     arguments: Vec<String>,
@@ -60,7 +65,11 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
         let (ports, arguments) = (&options.forward, &options.arguments);
         return Ok(app::run(&options.shape, program, ports, arguments)?.into());
     }
-    let mut shape = options.shape.equipped_shape()?.restarts();
+    let mut shape = match &options.guest {
+        Some(directory) => with_guest(options.shape.clone(), directory)?,
+        None => options.shape.equipped_shape()?,
+    }
+    .restarts();
     if options.gdb {
         // With full debug information.
         shape.build = Build::Release;
@@ -101,6 +110,25 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
     }
     let waits_for_prompt = !shape.has_setting("shell") && !options.gdb;
     Ok(proxy::join_terminal(machine, waits_for_prompt)?.into())
+}
+
+fn with_guest(mut options: ShapeOptions, directory: &Path) -> anyhow::Result<Shape> {
+    let commands = [
+        "storage create guest block 256M",
+        "vm create guest kernel=vmlinuz initrd=initrd mem=192 disk=guest net=eth0 display=1024x768",
+    ];
+    let disk = kept_disk::take(&workspace::cache().join("guest-disks"))?;
+    guest::make_disk(
+        (&disk.image, guest::DISK_BYTES),
+        directory,
+        options.shape().build,
+        &commands,
+    )?;
+    (options.disk, options.mem) = (Some(disk.image), options.mem.max(512));
+    let mut shape = options.equipped_shape()?;
+    shape.held.push(disk.lock);
+    eprintln!("try: vm start guest; vm console guest");
+    Ok(shape)
 }
 
 /// Says what is behind the machine.

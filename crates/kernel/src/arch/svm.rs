@@ -3,38 +3,38 @@
 //! Invariants: a guest reaches the memory that it was given, and nothing else; what is not switched by the processor is
 //! switched here, so a thread may run a guest wherever any other code runs.
 
+mod switch;
+
 use super::{clock, core_local, vector_registers};
 use crate::base::buffer::Buffer;
-use crate::base::virtual_processor::{Event, Exit, PortAccess, RAX, RSP, State, Ticks};
+use crate::base::virtual_processor::{Doorbell, Event, Exit, PortAccess, RAX, RSP, State, Ticks};
 use crate::limits::CORES_MAX;
 use alloc::boxed::Box;
+use alloc::vec::Vec;
+use core::arch::asm;
 use core::arch::x86_64::__cpuid_count;
-use core::arch::{asm, naked_asm};
 use core::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use x86_64::instructions::interrupts::without_interrupts;
 use x86_64::registers::control::{Cr0Flags, Cr4Flags};
+use x86_64::registers::debug::{DebugAddressRegister, Dr0, Dr1, Dr2, Dr3};
 use x86_64::registers::model_specific::{Efer, EferFlags, Msr};
 
 const PAGE: usize = 4096;
-/// Pages that the processor and this file need: control block, host state twice, port map, register map, page tables.
+/// Pages that the processor and this file need: control block, host state twice, port map, register map.
 const CONTROL: usize = 0;
 const HOST: usize = PAGE;
 const HOST_SAVED: usize = 2 * PAGE;
 const PORTS: usize = 3 * PAGE;
 const REGISTERS: usize = 6 * PAGE;
-const TABLES: usize = 8 * PAGE;
-/// One of each upper level, and one for each GiB.
-const GIB_MAX: usize = 3;
-pub const OWN_BYTES: usize = TABLES + (2 + GIB_MAX) * PAGE;
-/// Guests have memory in pages of this size.
-pub const BLOCK_BYTES: usize = 2 << 20;
-pub const MEMORY_BYTES_MAX: usize = GIB_MAX << 30;
+pub const OWN_BYTES: usize = 8 * PAGE;
 
 /// Where things are in the control block (AMD64 APM 2, appendix B).
 const EXCEPTIONS: usize = 0x08;
 const MORE_STOPS: usize = 0x10;
+const PAUSE_FILTER: usize = 0x38;
 const PORT_MAP: usize = 0x40;
 const REGISTER_MAP: usize = 0x48;
+const TIME_OFFSET: usize = 0x50;
 const ADDRESS_SPACE: usize = 0x58;
 const INTERRUPTS: usize = 0x60;
 const SHADOW: usize = 0x68;
@@ -57,25 +57,29 @@ const IP: usize = 0x578;
 const STACK: usize = 0x5d8;
 const ACCUMULATOR: usize = 0x5f8;
 const PAGE_ATTRIBUTES: usize = 0x668;
+const SAVED_END: usize = 0x670;
 
-/// Interrupts, non-maskable ones, SMI, INIT, the opening for interrupts, CPUID, HLT, INVLPGA, ports, registers, shutdown.
-const STOPS_WANTED: u32 = 0x1f | 1 << 18 | 1 << 24 | 0b111 << 26 | 1 << 31;
-/// All that belongs to AMD-V, SKINIT, MONITOR, MWAIT and XSETBV, which is not switched.
-const MORE_STOPS_WANTED: u32 = 0x7f | 0b1111 << 10;
+/// The delivery of these faults can cause them again for ever, and no interrupt would end that.
+const DEBUG: u64 = 1;
+const ALIGNMENT: u64 = 17;
+/// Interrupts, non-maskable ones, SMI, INIT, the opening for interrupts, RDPMC, CPUID, INVD, PAUSE, HLT, INVLPGA, ports,
+/// registers, shutdown.
+const STOPS_WANTED: u64 = 0x1f | 1 << 15 | 1 << 18 | 0b111 << 22 | 0b111 << 26 | 1 << 31;
+/// All that belongs to AMD-V, SKINIT, WBINVD, MONITOR, MWAIT and XSETBV, which is not switched.
+const MORE_STOPS_WANTED: u64 = 0x7f | 0b1_1111 << 9;
+/// Processors with a filter stop after 3,000 PAUSEs that are at most 128 cycles apart, as under KVM.
+const PAUSES: u64 = 3000 << 48 | 128 << 32;
 const MASKS_HOST_INTERRUPTS: u64 = 1 << 24;
 const WANTS_OPENING: u64 = 1 << 8 | 1 << 20;
 const SVM_ON: u64 = 1 << 12;
 const INTERRUPTS_ON: u64 = 1 << 9;
 const VALID: u64 = 1 << 31;
+const FAULT: u64 = VALID | 3 << 8;
+const WITH_CODE: u64 = 1 << 11;
 
 const HOST_STATE_AREA: u32 = 0xc001_0117;
 /// Registers that a guest may use without asking: they are switched. The first of a run, and how many.
-const FREE_REGISTERS: [(u32, u32); 4] = [
-    (0x174, 3),
-    (0xc000_0081, 4),
-    (0xc000_0100, 3),
-    (0xc000_0103, 1),
-];
+const FREE_REGISTERS: [(u32, u32); 3] = [(0x174, 3), (0xc000_0081, 4), (0xc000_0100, 3)];
 
 /// Which guest has run on a core last, by its number: what the core remembers of page tables is that one's.
 static LAST: [AtomicU64; CORES_MAX] = [const { AtomicU64::new(0) }; CORES_MAX];
@@ -88,10 +92,10 @@ pub struct Processor {
     /// Never given twice, as the pages are.
     number: u64,
     own: Buffer,
-    memory: Buffer,
-    /// Where the guest's address 0 is in `memory`.
-    start: usize,
-    bytes: usize,
+    /// Where it ran last.
+    core: usize,
+    /// DR0 to DR3.
+    breakpoints: [u64; 4],
     pub state: State,
     /// Registers of floating point and vectors, which the kernel does not use itself.
     vectors: Box<Vectors>,
@@ -108,12 +112,8 @@ pub fn obstacle() -> Option<&'static str> {
 }
 
 impl Processor {
-    /// `own` has `OWN_BYTES`. The guest gets what fits of `memory` in whole blocks.
-    pub fn new(own: Buffer, memory: Buffer) -> Self {
-        let start = (memory.device_address() as usize).next_multiple_of(BLOCK_BYTES)
-            - memory.device_address() as usize;
-        let bytes = (memory.capacity().saturating_sub(start) / BLOCK_BYTES * BLOCK_BYTES)
-            .min(MEMORY_BYTES_MAX);
+    /// `own` has `OWN_BYTES`. The nested page tables at `tables` must last as long as the processor.
+    pub fn new(own: Buffer, tables: u64) -> Self {
         let mut vectors = Box::new(Vectors([0; 512]));
         vectors.0[..2].copy_from_slice(&0x37f_u16.to_le_bytes());
         vectors.0[24..28].copy_from_slice(&0x1f80_u32.to_le_bytes());
@@ -124,25 +124,18 @@ impl Processor {
         let mut processor = Self {
             number: NEXT_NUMBER.fetch_add(1, Relaxed),
             own,
-            memory,
-            start,
-            bytes,
+            core: 0,
+            breakpoints: [0; 4],
             state,
             vectors,
         };
-        processor.lay_out();
+        processor.lay_out(tables);
         processor
     }
 
-    pub fn parts(&mut self) -> (&mut State, &mut [u8]) {
-        let memory = &mut self.memory.bytes_mut()[self.start..self.start + self.bytes];
-        (&mut self.state, memory)
-    }
-
     /// It cannot run any more.
-    pub fn take_buffers(&mut self) -> [Buffer; 2] {
-        let take = |buffer: &mut Buffer| core::mem::replace(buffer, Buffer::new(&mut [], 0));
-        [take(&mut self.own), take(&mut self.memory)]
+    pub fn take_buffer(&mut self) -> Buffer {
+        core::mem::replace(&mut self.own, Buffer::new(&mut [], 0))
     }
 
     fn own_address(&self, offset: usize) -> u64 {
@@ -160,9 +153,9 @@ impl Processor {
     }
 
     /// A processor in 64-bit mode, with flat segments and paging on.
-    fn lay_out(&mut self) {
+    fn lay_out(&mut self, tables: u64) {
         self.own.bytes_mut().fill(0);
-        self.own.bytes_mut()[PORTS..TABLES].fill(0xff);
+        self.own.bytes_mut()[PORTS..OWN_BYTES].fill(0xff);
         for (first, count) in FREE_REGISTERS {
             for register in first..first + count {
                 // Two bits each; those from C000_0000 on have a map of their own.
@@ -171,70 +164,100 @@ impl Processor {
                 self.own.bytes_mut()[map + number / 4] &= !(0b11 << (number % 4 * 2));
             }
         }
-        self.map_memory();
-        self.set(EXCEPTIONS, u64::from(STOPS_WANTED) << 32);
-        self.set(MORE_STOPS, MORE_STOPS_WANTED.into());
+        self.set(EXCEPTIONS, STOPS_WANTED << 32 | 1 << DEBUG | 1 << ALIGNMENT);
+        self.set(MORE_STOPS, MORE_STOPS_WANTED);
+        self.set(PAUSE_FILTER, PAUSES);
         self.set(PORT_MAP, self.own_address(PORTS));
         self.set(REGISTER_MAP, self.own_address(REGISTERS));
         self.set(NESTED, 1);
-        self.set(NESTED_TABLES, self.own_address(TABLES));
-        let (code, data, table, task) = (0xa9b, 0xc93, 0x82, 0x8b);
-        // ES, CS, SS, DS, FS, GS, GDTR, LDTR, IDTR, TR: selector, attributes, limit, base.
-        let segments: [(u64, u64, u64); 10] = [
-            (0x18, data, 0xffff_ffff),
-            (0x10, code, 0xffff_ffff),
-            (0x18, data, 0xffff_ffff),
-            (0x18, data, 0xffff_ffff),
-            (0x18, data, 0xffff_ffff),
-            (0x18, data, 0xffff_ffff),
-            (0, 0, 0),
-            (0, table, 0xffff),
-            (0, 0, 0),
-            (0, task, 0xffff),
-        ];
-        for (index, (selector, attributes, limit)) in segments.into_iter().enumerate() {
-            self.set(
-                SEGMENTS + 16 * index,
-                selector | attributes << 16 | limit << 32,
-            );
-        }
+        self.set(NESTED_TABLES, tables);
+        self.reset(
+            0xffff_ffff << 32 | 0xa9b << 16 | 0x10,
+            0xffff_ffff << 32 | 0xc93 << 16 | 0x18,
+        );
         let mode = Cr0Flags::PAGING | Cr0Flags::PROTECTED_MODE_ENABLE | Cr0Flags::EXTENSION_TYPE;
         self.set(CR0, mode.bits());
         self.set(CR4, Cr4Flags::PHYSICAL_ADDRESS_EXTENSION.bits());
-        self.set(DR6, 0xffff_0ff0);
-        self.set(DR7, 0x400);
-        self.set(FLAGS, 2);
         let features = EferFlags::LONG_MODE_ENABLE | EferFlags::LONG_MODE_ACTIVE;
         self.state.features = features.bits();
     }
 
-    /// The guest's addresses from 0 on are its memory; behind that is nothing.
-    fn map_memory(&mut self) {
-        const PRESENT_WRITABLE_USER: u64 = 0b111;
-        const BIG: u64 = 1 << 7;
-        let (top, next, first) = (TABLES, TABLES + PAGE, TABLES + 2 * PAGE);
-        self.set(top, self.own_address(next) | PRESENT_WRITABLE_USER);
-        for gib in 0..GIB_MAX {
-            let table = self.own_address(first + gib * PAGE);
-            self.set(next + 8 * gib, table | PRESENT_WRITABLE_USER);
+    /// A segment is its limit, attributes and selector.
+    fn reset(&mut self, code: u64, data: u64) {
+        self.own.bytes_mut()[SEGMENTS..SAVED_END].fill(0);
+        let (table, task) = (0xffff << 32 | 0x82 << 16, 0xffff << 32 | 0x8b << 16);
+        // ES, CS, SS, DS, FS, GS, GDTR, LDTR, IDTR, TR.
+        let segments = [data, code, data, data, data, data, 0, table, 0, task];
+        for (index, segment) in segments.into_iter().enumerate() {
+            self.set(SEGMENTS + 16 * index, segment);
         }
-        let base = self.memory.device_address() + self.start as u64;
-        for block in 0..self.bytes / BLOCK_BYTES {
-            let address = base + (block * BLOCK_BYTES) as u64;
-            self.set(first + 8 * block, address | BIG | PRESENT_WRITABLE_USER);
-        }
+        self.set(CR0, Cr0Flags::EXTENSION_TYPE.bits());
+        self.set(DR6, 0xffff_0ff0);
+        self.set(DR7, 0x400);
+        self.set(FLAGS, 2);
+        self.set(UNDELIVERED, 0);
+        self.number = NEXT_NUMBER.fetch_add(1, Relaxed);
     }
 
-    /// Runs until the guest or an interrupt of this core stops it.
-    pub fn run(&mut self) -> Exit {
-        let state = self.state;
+    pub fn start_at(&mut self, page: u8) {
+        const CODE_BASE: usize = SEGMENTS + 24;
+        let page = u64::from(page);
+        self.reset(
+            0xffff << 32 | 0x9b << 16 | page << 8,
+            0xffff << 32 | 0x93 << 16,
+        );
+        self.set(CODE_BASE, page << 12);
+        self.state = State {
+            page_attributes: self.state.page_attributes,
+            time_offset: self.state.time_offset,
+            ..State::default()
+        };
+    }
+
+    pub fn save(&self) -> Vec<u8> {
+        let [a, b, c, d] = self.breakpoints;
+        let words = [self.get(UNDELIVERED), self.get(SHADOW), a, b, c, d].map(u64::to_le_bytes);
+        [
+            &self.vectors.0,
+            &self.own.bytes()[SEGMENTS..SAVED_END],
+            words.as_flattened(),
+        ]
+        .concat()
+    }
+
+    /// Takes only the guest's own registers; the processor refuses to run invalid ones.
+    pub fn restore(&mut self, saved: &[u8]) -> Option<()> {
+        let (vectors, rest) = saved.split_first_chunk()?;
+        let (area, words) = rest.split_at_checked(SAVED_END - SEGMENTS)?;
+        let words: [[u8; 8]; 6] = words.as_chunks().0.try_into().ok()?;
+        let [undelivered, shadow, breakpoints @ ..] = words.map(u64::from_le_bytes);
+        self.vectors.0 = *vectors;
+        // Loading reserved bits of MXCSR would be a fault of the kernel.
+        self.vectors.0[26..28].fill(0);
+        self.own.bytes_mut()[SEGMENTS..SAVED_END].copy_from_slice(area);
+        self.set(UNDELIVERED, undelivered);
+        self.set(SHADOW, shadow & 1);
+        self.breakpoints = breakpoints;
+        Some(())
+    }
+
+    /// Is it right behind STI? Then `run` does not stop at the opening for interrupts: QEMU 7 would report that one
+    /// instruction early, and a guest would take its interrupt before HLT and sleep.
+    pub fn is_shadowed(&self) -> bool {
+        self.get(SHADOW) & 1 != 0
+    }
+
+    /// Runs until the guest, the bell or an interrupt of this core stops it.
+    pub fn run(&mut self, bell: &Doorbell) -> Exit {
+        let (state, is_shadowed) = (self.state, self.is_shadowed());
+        self.set(TIME_OFFSET, state.time_offset);
         self.set(ACCUMULATOR, state.general[RAX]);
         self.set(STACK, state.general[RSP]);
         self.set(IP, state.ip);
         self.set(CR3, state.page_tables);
         self.set(FEATURES, state.features | SVM_ON);
         self.set(PAGE_ATTRIBUTES, state.page_attributes);
-        let opening = if state.wants_opening {
+        let opening = if state.wants_opening && !is_shadowed {
             WANTS_OPENING
         } else {
             0
@@ -245,32 +268,51 @@ impl Processor {
         let event = match state.event {
             _ if undelivered & VALID != 0 => undelivered,
             Some(Event::Interrupt(vector)) => VALID | u64::from(vector),
-            Some(Event::InvalidOpcode) => VALID | 3 << 8 | 6,
-            Some(Event::Protection) => VALID | 3 << 8 | 1 << 11 | 13,
+            Some(Event::InvalidOpcode) => FAULT | 6,
+            Some(Event::NonMaskable) => VALID | 2 << 8 | 2,
+            Some(Event::Protection) => FAULT | WITH_CODE | 13,
             None => 0,
         };
         self.set(EVENT, event);
-        without_interrupts(|| self.enter());
+        if !without_interrupts(|| {
+            bell.maybe_enter(core_local::index(), |is_stale| self.enter(is_stale))
+        }) {
+            return Exit::Paused;
+        }
+        if is_shadowed && self.get(IP) == state.ip {
+            self.set(SHADOW, 1);
+        }
+        if undelivered & VALID == 0 {
+            self.state.event = None;
+        }
         self.leave()
     }
 
     /// Interrupts are off.
-    fn enter(&mut self) {
+    fn enter(&mut self, is_stale: bool) {
         let control = self.own_address(CONTROL);
-        let is_another = LAST[core_local::index()].swap(self.number, Relaxed) != self.number;
-        self.set(ADDRESS_SPACE, 1 | u64::from(is_another) << 32);
+        let core = core_local::index();
+        let has_moved = core::mem::replace(&mut self.core, core) != core;
+        let is_another = LAST[core].swap(self.number, Relaxed) != self.number || has_moved;
+        self.set(ADDRESS_SPACE, 1 | u64::from(is_another || is_stale) << 32);
+        let [a, b, c, d] = self.breakpoints;
+        Dr0::write(a);
+        Dr1::write(b);
+        Dr2::write(c);
+        Dr3::write(d);
         let vectors = self.vectors.0.as_mut_ptr();
-        // SAFETY: AMD-V is there, as `obstacle` says. The control block lets the guest reach its own memory only, which
-        // is borrowed here, and the processor's pages belong to `self`. `enter` restores all that it changes but the
+        // SAFETY: AMD-V is there, as `obstacle` says. The control block lets the guest reach its own memory only,
+        // and the processor's pages belong to `self`. `enter` restores all that it changes but the
         // vector registers, which the kernel does not use; how they compute is set back for compiled programs.
         unsafe {
             Efer::update(|flags| flags.insert(EferFlags::SECURE_VIRTUAL_MACHINE_ENABLE));
             Msr::new(HOST_STATE_AREA).write(self.own_address(HOST_SAVED));
             asm!("fxrstor64 [{}]", in(reg) vectors, options(nostack));
-            enter(&mut self.state.general, control, self.own_address(HOST));
+            switch::enter(&mut self.state.general, control, self.own_address(HOST));
             asm!("fxsave64 [{}]", in(reg) vectors, options(nostack));
             vector_registers::set_usual_control();
         }
+        self.breakpoints = [Dr0::read(), Dr1::read(), Dr2::read(), Dr3::read()];
     }
 
     /// Takes over what the guest has left, and says why it has stopped.
@@ -278,8 +320,8 @@ impl Processor {
         const INTERRUPT: u64 = 0x60;
         const SMI_INIT: [u64; 3] = [0x61, 0x62, 0x63];
         const OPENING: u64 = 0x64;
-        const FORBIDDEN: [u64; 11] = [
-            0x7a, 0x80, 0x82, 0x83, 0x84, 0x85, 0x86, 0x8a, 0x8b, 0x8c, 0x8d,
+        const FORBIDDEN: [u64; 12] = [
+            0x6f, 0x7a, 0x80, 0x82, 0x83, 0x84, 0x85, 0x86, 0x8a, 0x8b, 0x8c, 0x8d,
         ];
         let (code, detail) = (self.get(EXIT) as u32 as u64, self.get(EXIT_DETAIL));
         let address = self.get(EXIT_ADDRESS);
@@ -289,11 +331,19 @@ impl Processor {
         self.state.page_tables = self.get(CR3);
         self.state.features = self.get(FEATURES) & !SVM_ON;
         self.state.page_attributes = self.get(PAGE_ATTRIBUTES);
-        self.state.event = None;
+        // INT, INT3 and INTO are executed again instead.
+        if matches!(self.get(UNDELIVERED) & 0x7ff, 0x303 | 0x304 | 0x400..=0x4ff) {
+            self.set(UNDELIVERED, 0);
+        }
         let (exit, length) = match code {
             INTERRUPT => (Exit::Paused, 0),
             code if SMI_INIT.contains(&code) => (Exit::Paused, 0),
             OPENING => (Exit::Open, 0),
+            0x41 => (self.reflect(DEBUG), 0),
+            0x51 => (self.reflect(WITH_CODE | ALIGNMENT), 0),
+            // INVD and WBINVD: the caches belong to the node.
+            0x76 | 0x89 => (Exit::Paused, 2),
+            0x77 => (Exit::Spins, 2),
             0x72 => (Exit::Identify, 2),
             0x78 => (Exit::Halted, 1),
             0x7b => {
@@ -303,7 +353,7 @@ impl Processor {
                     is_read: detail & 1 != 0,
                     is_string: detail & 1 << 2 != 0,
                 };
-                (Exit::Port(access), address - ip)
+                (Exit::Port(access), address.wrapping_sub(ip))
             }
             0x7c if detail == 0 => (Exit::ReadRegister, 2),
             0x7c => (Exit::WriteRegister, 2),
@@ -312,18 +362,24 @@ impl Processor {
             0x400 => (Exit::Memory { address }, 0),
             code if FORBIDDEN.contains(&code) => {
                 self.state.event = Some(Event::InvalidOpcode);
-                (Exit::Paused, 0)
+                (Exit::Fault, 0)
             }
             code => (Exit::Unexpected(code), 0),
         };
-        self.state.ip = ip + length;
+        self.state.ip = ip.wrapping_add(length);
         // For one instruction after some others there are no interrupts; one that was done here was that one.
         if length > 0 {
             self.set(SHADOW, 0);
         }
-        let is_busy = self.get(UNDELIVERED) & VALID != 0 || self.get(SHADOW) & 1 != 0;
+        let is_busy = self.get(UNDELIVERED) & VALID != 0 || self.is_shadowed();
         self.state.is_open = flags & INTERRUPTS_ON != 0 && !is_busy;
         exit
+    }
+
+    /// Hands an intercepted fault back to the guest.
+    fn reflect(&mut self, fault: u64) -> Exit {
+        self.set(UNDELIVERED, FAULT | fault);
+        Exit::Fault
     }
 }
 
@@ -338,73 +394,4 @@ pub fn time() -> Ticks {
         count: clock::ticks(),
         hz: clock::hz(),
     }
-}
-
-/// Switches to the guest and back. All interrupts of this core wait meanwhile, or stop the guest.
-///
-/// # Safety
-///
-/// `control` and `host` are physical pages of the caller: a valid control block, and room for this core's state.
-/// Interrupts are off, and AMD-V is on.
-#[unsafe(naked)]
-unsafe extern "C" fn enter(general: *mut [u64; 16], control: u64, host: u64) {
-    naked_asm!(
-        "push rbp",
-        "push rbx",
-        "push r12",
-        "push r13",
-        "push r14",
-        "push r15",
-        "push rdi",
-        "push rdx",
-        "mov rax, rdx",
-        "vmsave rax",
-        "mov rax, rsi",
-        "mov rcx, [rdi + 8]",
-        "mov rdx, [rdi + 16]",
-        "mov rbx, [rdi + 24]",
-        "mov rbp, [rdi + 40]",
-        "mov rsi, [rdi + 48]",
-        "mov r8, [rdi + 64]",
-        "mov r9, [rdi + 72]",
-        "mov r10, [rdi + 80]",
-        "mov r11, [rdi + 88]",
-        "mov r12, [rdi + 96]",
-        "mov r13, [rdi + 104]",
-        "mov r14, [rdi + 112]",
-        "mov r15, [rdi + 120]",
-        "mov rdi, [rdi + 56]",
-        "clgi",
-        "sti",
-        "vmload rax",
-        "vmrun rax",
-        "vmsave rax",
-        "mov rax, [rsp + 8]",
-        "mov [rax + 8], rcx",
-        "mov [rax + 16], rdx",
-        "mov [rax + 24], rbx",
-        "mov [rax + 40], rbp",
-        "mov [rax + 48], rsi",
-        "mov [rax + 56], rdi",
-        "mov [rax + 64], r8",
-        "mov [rax + 72], r9",
-        "mov [rax + 80], r10",
-        "mov [rax + 88], r11",
-        "mov [rax + 96], r12",
-        "mov [rax + 104], r13",
-        "mov [rax + 112], r14",
-        "mov [rax + 120], r15",
-        "mov rax, [rsp]",
-        "vmload rax",
-        "cli",
-        "stgi",
-        "add rsp, 16",
-        "pop r15",
-        "pop r14",
-        "pop r13",
-        "pop r12",
-        "pop rbx",
-        "pop rbp",
-        "ret",
-    );
 }

@@ -6,6 +6,9 @@ use crate::base::input::{InputEvent, KeyboardLights};
 use crate::base::panel::PanelItems;
 use crate::base::time::Instant;
 
+/// F12 switches between the shell and the screens of virtual machines.
+pub const SWITCH_KEY: u16 = 88;
+
 pub trait Display {
     fn text(&mut self) -> &mut dyn Console;
 
@@ -21,6 +24,15 @@ pub trait Display {
 
     /// Brings at most `cells_max` changed cells to the display; true when more wait.
     fn draw(&mut self, now: Instant, cells_max: usize) -> bool;
+
+    /// Clears the display and leaves it and its keys to a virtual machine, or shows the shell again.
+    fn lend(&mut self, is_lent: bool);
+
+    /// Draws a part of a line while it is lent; a pixel is blue, green, red and an unused byte.
+    fn show_pixels(&mut self, x: usize, y: usize, pixels: &[u8]);
+
+    /// The next key that is not for the shell: `SWITCH_KEY`, and all others while it is lent.
+    fn take_key(&mut self) -> Option<InputEvent>;
 
     fn view(&self) -> DisplayView;
 }

@@ -91,6 +91,10 @@ impl JobQueue {
         }
     }
 
+    pub fn is_empty(&self) -> bool {
+        self.waiting.is_empty()
+    }
+
     pub fn push(&mut self, job: Job) -> Result<(), Full> {
         self.waiting.push(job)
     }

@@ -32,6 +32,7 @@ use crate::drivers::pci::address::Address;
 use crate::drivers::serial::{self, SerialConsole};
 use crate::drivers::tpm;
 use crate::memory;
+use crate::memory::guest::GuestMemory;
 use crate::memory::view::MemoryView;
 use crate::sched;
 use crate::sched::view::ThreadsView;
@@ -296,9 +297,9 @@ impl Machine for Metal {
 
     fn virtual_processor(
         &mut self,
-        memory_bytes: usize,
+        memory: &mut GuestMemory,
     ) -> Result<Box<dyn VirtualProcessor>, &'static str> {
-        sched::guests::create(memory_bytes)
+        sched::guests::create(memory)
     }
 
     fn profiler(&self) -> Option<&dyn Profiler> {

@@ -1,6 +1,6 @@
 //! The frame allocator: a bitmap of 4 KiB frames, with usage by purpose.
 //!
-//! Invariant: a clear bit is a free frame. Frames outside of usable memory are always set.
+//! Invariant: a clear bit is a free or reserved frame. Frames outside of usable memory are always set.
 
 use super::MemoryError;
 
@@ -89,7 +89,7 @@ impl Frames {
         let found = (0..count)
             .map(|offset| (self.hint + offset) % count)
             .find(|&word| self.words[word] != u64::MAX);
-        let Some(word) = found else {
+        let Some(word) = found.filter(|_| self.free > 0) else {
             self.refused += 1;
             return Err(MemoryError::NoFrames {
                 wanted_bytes: FRAME_BYTES,
@@ -111,7 +111,7 @@ impl Frames {
         let step = align.max(FRAME_BYTES) / FRAME_BYTES;
         let end = self.words.len() as u64 * 64;
         let mut start = 0;
-        while start + count <= end {
+        while start + count <= end && count <= self.free {
             if self.words[start as usize / 64] == u64::MAX {
                 start = ((start / 64 + 1) * 64).next_multiple_of(step);
                 continue;
@@ -128,6 +128,21 @@ impl Frames {
         Err(MemoryError::NoFrames {
             wanted_bytes: count * FRAME_BYTES,
         })
+    }
+
+    /// Sets frames aside without choosing them; says whether so many were free.
+    pub const fn maybe_reserve(&mut self, count: u64, purpose: Purpose) -> bool {
+        let fits = count <= self.free;
+        if fits {
+            self.free -= count;
+            self.taken[purpose as usize] += count;
+        }
+        fits
+    }
+
+    pub const fn unreserve(&mut self, count: u64, purpose: Purpose) {
+        self.free += count;
+        self.taken[purpose as usize] -= count;
     }
 
     fn last_taken(&self, first: u64, last: u64) -> Option<u64> {

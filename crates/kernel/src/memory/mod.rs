@@ -7,6 +7,7 @@
 mod backing;
 mod buffers;
 pub mod frames;
+pub mod guest;
 pub mod heap_samples;
 mod shared;
 pub mod view;

@@ -34,7 +34,7 @@ mod discovery;
 pub mod dns;
 pub mod fairness;
 pub mod firewall;
-mod frame_port;
+pub mod frame_port;
 pub mod http;
 pub mod http2;
 mod icmp;

@@ -19,7 +19,7 @@ use super::tcp::Tcp;
 use super::tls::Tls;
 use crate::base::config::AddressSource;
 use crate::base::fixed::{Full, Vec};
-use crate::base::network_port::{Offload, PortFacts};
+use crate::base::network_port::PortFacts;
 use crate::base::service::ServiceSet;
 use crate::base::time::Instant;
 use crate::drivers::handlers::DeviceHandlers;
@@ -111,7 +111,8 @@ impl Network {
                     continue;
                 };
                 let stations = &mut inlet.out.stack.stations;
-                if !stations.are_none() && stations.deliver(index, frame.bytes(), Offload::Nothing)
+                if !stations.are_none()
+                    && stations.deliver(index, frame.bytes(), super::stations::pending(&frame))
                 {
                     port.recycle(frame);
                     continue;

@@ -5,7 +5,7 @@
 use super::network::Network;
 use super::ports::Ports;
 use crate::base::metric::Usage;
-use crate::base::network_port::{Frame, NetworkPort, Offload};
+use crate::base::network_port::{Checksums, Frame, NetworkPort, Offload};
 use crate::base::time::Instant;
 use crate::drivers::handlers::DeviceHandlers;
 use crate::limits::NETWORK_PORTS_MAX;
@@ -20,6 +20,9 @@ limits! {
     STATION_FRAMES_MAX = 256;
 }
 
+/// Of the frames that wait for a station; a joined segment has up to 64 KiB.
+pub const STATION_BYTES_MAX: usize = 1 << 20;
+
 /// A frame for a station. What the node's own card would have completed is still to be done.
 pub struct Delivery {
     pub bytes: Vec<u8>,
@@ -30,6 +33,7 @@ struct Station {
     port: usize,
     hardware: EthernetAddress,
     inbox: VecDeque<Delivery>,
+    inbox_bytes: usize,
 }
 
 #[derive(Default)]
@@ -53,10 +57,12 @@ impl Stations {
                 continue;
             }
             is_for_one |= !is_group;
-            if station.inbox.len() == STATION_FRAMES_MAX {
+            if station.inbox.len() == STATION_FRAMES_MAX || station.inbox_bytes > STATION_BYTES_MAX
+            {
                 self.dropped += 1;
                 continue;
             }
+            station.inbox_bytes += bytes.len();
             let bytes = bytes.to_vec();
             station.inbox.push_back(Delivery { bytes, offload });
         }
@@ -91,6 +97,7 @@ impl Network {
             port,
             hardware: EthernetAddress(hardware),
             inbox: VecDeque::new(),
+            inbox_bytes: 0,
         });
         Ok(())
     }
@@ -104,7 +111,17 @@ impl Network {
     pub fn take_for_station(&mut self, hardware: [u8; 6]) -> Option<Delivery> {
         let mut stations = self.stack.stations.all.iter_mut();
         let station = stations.find(|it| it.hardware.0 == hardware)?;
-        station.inbox.pop_front()
+        let delivery = station.inbox.pop_front()?;
+        station.inbox_bytes -= delivery.bytes.len();
+        Some(delivery)
+    }
+
+    /// The longest TCP segment that a station may leave to its port to cut; 0 if the port cuts none.
+    pub fn station_segments_bytes_max(&self, hardware: [u8; 6]) -> usize {
+        let mut stations = self.stack.stations.all.iter();
+        let station = stations.find(|it| it.hardware.0 == hardware);
+        let facts = station.and_then(|it| *self.known_ports.get(it.port)?);
+        facts.map_or(0, |it| it.segments_bytes_max)
     }
 
     pub fn has_for_station(&self, hardware: [u8; 6]) -> bool {
@@ -113,39 +130,44 @@ impl Network {
     }
 
     /// Sends a frame of a station to whom it is for: the node itself, other stations, the outside. A station speaks only
-    /// for itself.
+    /// for itself. Says false if the port has no room now.
     pub fn send_from_station(
         &mut self,
         now: Instant,
         (ports, handlers): (&mut dyn Ports, &mut DeviceHandlers),
         bytes: &[u8],
-    ) {
+        offload: Offload,
+    ) -> bool {
         let Ok(frame) = EthernetFrame::new_checked(bytes) else {
-            return;
+            return true;
         };
         let (to, from) = (frame.dst_addr(), frame.src_addr());
         let mut stations = self.stack.stations.all.iter();
         let Some(port) = stations.find(|it| it.hardware == from).map(|it| it.port) else {
-            return;
+            return true;
         };
-        if self.stack.stations.deliver(port, bytes, Offload::Nothing) {
-            return;
+        if self.stack.stations.deliver(port, bytes, offload) {
+            return true;
         }
         let interfaces = &self.stack.interfaces;
         let is_ours = interfaces.iter().any(|(_, known)| known.hardware == to);
-        if !is_ours
-            && let Some(port) = ports.port(port)
-            && let Some(frame) = copy(port, bytes)
-        {
-            port.transmit(frame, Offload::Nothing);
+        if !is_ours && let Some(port) = ports.port(port) {
+            match copy(port, bytes) {
+                Some(frame) => port.transmit(frame, offload),
+                None => return to.is_multicast(),
+            }
         }
         let frame = match is_ours || to.is_multicast() {
             true => ports.port(port).and_then(|port| copy(port, bytes)),
             false => None,
         };
-        if let Some(frame) = frame {
+        if let Some(mut frame) = frame {
+            if offload != Offload::Nothing {
+                frame.checksums = Checksums::Trusted;
+            }
             self.inlet(now, ports, handlers).on_frame(port, frame);
         }
+        true
     }
 }
 
@@ -159,4 +181,15 @@ fn copy(port: &mut dyn NetworkPort, bytes: &[u8]) -> Option<Frame> {
     }
     frame.bytes_mut().copy_from_slice(bytes);
     Some(frame)
+}
+
+/// A frame that the port vouches for may lack its checksum; the station finds out where that belongs.
+pub const fn pending(frame: &Frame) -> Offload {
+    match frame.checksums {
+        Checksums::Trusted => Offload::Checksum {
+            start: 0,
+            offset: 0,
+        },
+        Checksums::Unchecked => Offload::Nothing,
+    }
 }

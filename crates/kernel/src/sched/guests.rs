@@ -2,40 +2,49 @@
 //!
 //! A guest may compute for ever, so whoever runs one has an alarm: the scheduler sets the core's timer for it.
 
+use super::jobs;
 use super::table::{CURRENT, THREADS};
 use super::threads::reschedule;
-use crate::arch::{core_local, svm};
-use crate::base::buffer::Buffer;
-use crate::base::time::Instant;
-use crate::base::virtual_processor::{Exit, State, Ticks, VirtualProcessor};
-use crate::memory;
+use crate::arch::{apic, clock, core_local, svm};
+use crate::base::time::{Duration, Instant};
+use crate::base::virtual_processor::{Doorbell, Exit, State, Ticks, VirtualProcessor};
+use crate::memory::guest::{GuestMemory, NO_MEMORY};
+use crate::memory::{self, SharedMemory};
 use alloc::boxed::Box;
+use alloc::sync::Arc;
+use alloc::vec::Vec;
 use core::sync::atomic::Ordering::Relaxed;
 use x86_64::instructions::interrupts::without_interrupts;
 
-struct Guest(svm::Processor);
+/// How long an interrupt waits for a guest that cannot report its opening.
+const SHADOW: Duration = Duration::from_micros(200);
 
-/// A processor with so much memory, in whole blocks of 2 MiB.
-pub fn create(memory_bytes: usize) -> Result<Box<dyn VirtualProcessor>, &'static str> {
-    const NO_MEMORY: &str = "not enough free memory in one piece; see mem, or restart this node";
+struct Guest {
+    processor: svm::Processor,
+    bell: Arc<Doorbell>,
+    _tables: SharedMemory,
+}
+
+/// A processor that reaches this memory.
+pub fn create(memory: &mut GuestMemory) -> Result<Box<dyn VirtualProcessor>, &'static str> {
     if let Some(obstacle) = svm::obstacle() {
         return Err(obstacle);
     }
     let own = memory::allocate_buffer(svm::OWN_BYTES).map_err(|_| NO_MEMORY)?;
-    // Blocks need not begin where the memory does.
-    let bytes = memory_bytes.next_multiple_of(svm::BLOCK_BYTES) + svm::BLOCK_BYTES;
-    match memory::allocate_buffer(bytes) {
-        Ok(memory) => Ok(Box::new(Guest(svm::Processor::new(own, memory)))),
-        Err(_) => {
-            release(own);
-            Err(NO_MEMORY)
-        }
-    }
+    let bell = Arc::new(Doorbell::new(interrupt));
+    let tables = memory.attach(bell.clone());
+    let processor = svm::Processor::new(own, tables.device_address());
+    Ok(Box::new(Guest {
+        processor,
+        bell,
+        _tables: tables,
+    }))
 }
 
-fn release(buffer: Buffer) {
-    let released = memory::release_buffer(buffer);
-    crate::invariant!(released.is_ok(), "a guest's memory came from elsewhere");
+fn interrupt(core: usize) {
+    if let Some(cells) = core_local::of(core) {
+        without_interrupts(|| apic::send_reschedule(cells.apic_id.load(Relaxed)));
+    }
 }
 
 /// When that thread wants to be interrupted next.
@@ -44,23 +53,55 @@ pub(super) fn alarm(slot: usize, now: Instant) -> Option<Instant> {
     (alarm > now).then_some(alarm)
 }
 
+/// Interrupts are off.
 fn set_alarm(at: Instant) {
-    without_interrupts(|| {
-        let thread = &THREADS[CURRENT[core_local::index()].load(Relaxed)];
-        if thread.alarm.swap(at.as_nanos(), Relaxed) != at.as_nanos() {
-            reschedule();
-        }
-    });
+    let thread = &THREADS[CURRENT[core_local::index()].load(Relaxed)];
+    if thread.alarm.swap(at.as_nanos(), Relaxed) != at.as_nanos() {
+        reschedule();
+    }
 }
 
 impl VirtualProcessor for Guest {
-    fn parts(&mut self) -> (&mut State, &mut [u8]) {
-        self.0.parts()
+    fn state(&mut self) -> &mut State {
+        &mut self.processor.state
     }
 
-    fn run(&mut self, until: Instant) -> Exit {
-        set_alarm(until);
-        self.0.run()
+    fn doorbell(&self) -> Arc<Doorbell> {
+        self.bell.clone()
+    }
+
+    fn start_at(&mut self, page: u8) {
+        self.processor.start_at(page);
+    }
+
+    fn save(&self) -> Vec<u8> {
+        self.processor.save()
+    }
+
+    fn restore(&mut self, saved: &[u8]) -> Option<()> {
+        self.processor.restore(saved)
+    }
+
+    fn run(&mut self, mut until: Instant) -> Exit {
+        if self.processor.state.wants_opening && self.processor.is_shadowed() {
+            until = until.min(clock::now() + SHADOW);
+        }
+        // An alarm that went off before the entry would never stop the guest.
+        without_interrupts(|| {
+            set_alarm(until);
+            match clock::now() < until {
+                true => self.processor.run(&self.bell),
+                false => Exit::Paused,
+            }
+        })
+    }
+
+    fn is_core_wanted(&self) -> bool {
+        jobs::are_waiting()
+    }
+
+    fn wake_node(&self) {
+        jobs::wake_loop();
     }
 
     fn identify(&self, leaf: u32, subleaf: u32) -> [u32; 4] {
@@ -74,6 +115,7 @@ impl VirtualProcessor for Guest {
 
 impl Drop for Guest {
     fn drop(&mut self) {
-        self.0.take_buffers().into_iter().for_each(release);
+        let released = memory::release_buffer(self.processor.take_buffer());
+        crate::invariant!(released.is_ok(), "a processor's pages came from elsewhere");
     }
 }

@@ -124,6 +124,14 @@ fn on_ended(thread: ThreadId, ended: EndedJob) {
         let kept = jobs.ended.push(ended);
         crate::invariant!(kept.is_ok(), "more jobs have ended than were begun");
     });
+    wake_loop();
+}
+
+pub(super) fn are_waiting() -> bool {
+    JOBS.with(|jobs| !jobs.queue.is_empty())
+}
+
+pub(super) fn wake_loop() {
     if let Some(wake) = WAKE.get() {
         wake();
     }

@@ -24,6 +24,7 @@ use crate::base::virtual_processor::VirtualProcessor;
 use crate::drivers::devices::ResetError;
 use crate::drivers::devices::view::DevicesView;
 use crate::drivers::pci::address::Address;
+use crate::memory::guest::GuestMemory;
 use crate::memory::view::MemoryView;
 use crate::sched::view::ThreadsView;
 use alloc::boxed::Box;
@@ -105,10 +106,10 @@ pub trait Machine: Any {
     fn start_job(&mut self, job: Job) -> Result<(), Full>;
     /// A job that is over, once.
     fn take_ended_job(&mut self) -> Option<EndedJob>;
-    /// A processor for a virtual machine with so much memory, or why there is none.
+    /// A processor for a virtual machine with this memory, or why there is none.
     fn virtual_processor(
         &mut self,
-        _memory_bytes: usize,
+        _memory: &mut GuestMemory,
     ) -> Result<Box<dyn VirtualProcessor>, &'static str> {
         Err("virtual machines do not run in the simulator")
     }

@@ -7,8 +7,9 @@ use super::tokens::{Kind, Token, matches_at};
 pub const NAME: &str = "unsafe";
 
 /// The only folders with unsafe code; the compiler has to promise its library what the kernel checks.
-const FOLDERS: [&str; 3] = [
+const FOLDERS: [&str; 4] = [
     "crates/compiler/src/",
+    "crates/guest/src/arch.rs",
     "crates/kernel/src/arch/",
     "crates/kernel/src/memory/",
 ];

@@ -96,6 +96,34 @@ impl<M: AsMut<[u8]>> Painter<M> {
         &self.framebuffer
     }
 
+    /// Makes the whole picture black.
+    pub fn blank(&mut self) {
+        let size = *self.framebuffer.geometry();
+        self.framebuffer
+            .fill(0, 0, size.width, size.height, Rgb(0, 0, 0));
+        self.dirty.add_all(size.width, size.height);
+    }
+
+    /// Paints encoded pixels over a line.
+    pub fn paint_pixels(&mut self, x: usize, y: usize, pixels: &[u8]) {
+        self.framebuffer.write_run(x, y, pixels);
+        self.note_painted(
+            x,
+            y,
+            pixels.len() / self.framebuffer.geometry().bytes_per_pixel,
+            1,
+        );
+    }
+
+    /// Has all text painted anew, after something else was shown.
+    pub fn start_over(&mut self, terminal: &mut Terminal) {
+        let size = *self.framebuffer.geometry();
+        self.paint_margins(size.width, size.height);
+        self.dirty.add_all(size.width, size.height);
+        self.shown.fill(Cell::UNPAINTED);
+        terminal.grid_mut().mark_all();
+    }
+
     fn paint_margins(&mut self, width: usize, height: usize) {
         let ground = palette::rgb(BACKGROUND);
         let right = self.margin + self.columns * self.font.cell_width();

@@ -19,13 +19,14 @@ use super::queue::{Queue, QueueView};
 use super::transport::{StartError, Transport};
 use crate::base::config::Keymap;
 use crate::base::console::Console;
-use crate::base::display::{Display, DisplayView};
+use crate::base::display::{Display, DisplayView, SWITCH_KEY};
+use crate::base::fixed::Queue as Keys;
 use crate::base::input::{InputEvent, KeyboardLights};
 use crate::base::panel::PanelItems;
 use crate::base::time::{Duration, Instant};
 use crate::drivers::devices::driver::{Driver, Event};
 use crate::drivers::screen::TextConsole;
-use crate::limits::GPU_COMMANDS_MAX;
+use crate::limits::{GPU_COMMANDS_MAX, VIRTIO_INPUT_EVENTS_MAX};
 use alloc::boxed::Box;
 use command::{Command, Size};
 use picture::Picture;
@@ -60,6 +61,8 @@ pub struct GpuDriver {
     scanout: Option<Scanout>,
     view: DisplayView,
     show_at: Instant,
+    is_lent: bool,
+    keys: Keys<InputEvent, VIRTIO_INPUT_EVENTS_MAX>,
 }
 
 impl GpuDriver {
@@ -70,6 +73,8 @@ impl GpuDriver {
             scanout: None,
             view: DisplayView::default(),
             show_at: Instant::ZERO,
+            is_lent: false,
+            keys: Keys::new(),
         }
     }
 
@@ -267,7 +272,33 @@ impl Display for GpuDriver {
     }
 
     fn on_key(&mut self, event: &InputEvent) {
-        self.text.feed_key(event);
+        if self.is_lent || event.code == SWITCH_KEY {
+            // It is full only if nobody listens.
+            let _ = self.keys.push(*event);
+        }
+        // A key that was held at the switch must not stay down.
+        if !self.is_lent || event.value == 0 {
+            self.text.feed_key(event);
+        }
+    }
+
+    fn lend(&mut self, is_lent: bool) {
+        self.is_lent = is_lent;
+        match &mut self.picture {
+            Some(picture) if is_lent => picture.painter.blank(),
+            Some(picture) => picture.start_over(&mut self.text),
+            None => {}
+        }
+    }
+
+    fn show_pixels(&mut self, x: usize, y: usize, pixels: &[u8]) {
+        if let Some(picture) = self.picture.as_mut().filter(|_| self.is_lent) {
+            picture.painter.paint_pixels(x, y, pixels);
+        }
+    }
+
+    fn take_key(&mut self) -> Option<InputEvent> {
+        self.keys.pop()
     }
 
     fn take_lights(&mut self) -> Option<KeyboardLights> {
@@ -275,7 +306,7 @@ impl Display for GpuDriver {
     }
 
     fn show_panel(&mut self, items: &PanelItems) {
-        if let Some(picture) = &mut self.picture {
+        if let Some(picture) = self.picture.as_mut().filter(|_| !self.is_lent) {
             picture.show_panel(items);
         }
     }
@@ -284,9 +315,9 @@ impl Display for GpuDriver {
         let Some(picture) = &mut self.picture else {
             return false;
         };
-        let waiting = picture.paint(&mut self.text, cells_max);
+        let has_more = !self.is_lent && picture.paint(&mut self.text, cells_max) > 0;
         self.go_on(now);
-        waiting > 0
+        has_more
     }
 
     fn view(&self) -> DisplayView {

@@ -25,7 +25,8 @@ fn rig() -> Rig {
 
 fn send(rig: &mut Rig, frame: &[u8]) -> Vec<Vec<u8>> {
     let outside = (&mut rig.port as _, &mut rig.handlers);
-    rig.network.send_from_station(rig.now, outside, frame);
+    rig.network
+        .send_from_station(rig.now, outside, frame, Default::default());
     rig.take_sent()
 }
 

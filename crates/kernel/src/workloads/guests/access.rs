@@ -3,6 +3,7 @@
 //! The processor says only at which address. Drivers use plain moves there, and these are all that is understood.
 
 use crate::base::virtual_processor::State;
+use crate::memory::guest::{GuestMemory, PAGE_BYTES};
 
 /// The longest instruction.
 const INSTRUCTION_BYTES_MAX: u64 = 15;
@@ -33,17 +34,15 @@ pub struct Move {
 }
 
 /// Reads the instruction at `state.ip` out of the guest's memory.
-pub fn decode(state: &State, memory: &[u8]) -> Option<Move> {
+pub fn decode(state: &State, memory: &GuestMemory) -> Option<Move> {
     let mut code = [0; INSTRUCTION_BYTES_MAX as usize];
-    for (index, byte) in code.iter_mut().enumerate() {
+    let on_page = code.len().min(PAGE_BYTES - state.ip as usize % PAGE_BYTES);
+    let (first, rest) = code.split_at_mut(on_page);
+    let fetch = |at, into: &mut [u8]| memory.read(physical(memory, state.page_tables, at)?, into);
+    fetch(state.ip, first)?;
+    if !rest.is_empty() {
         // The next page may be missing if the instruction ends before it.
-        let address = physical(memory, state.page_tables, state.ip + index as u64);
-        let found = address.and_then(|address| memory.get(usize::try_from(address).ok()?));
-        match found {
-            Some(found) => *byte = *found,
-            None if index == 0 => return None,
-            None => break,
-        }
+        fetch(state.ip.wrapping_add(on_page as u64), rest);
     }
     decode_bytes(&code, &state.general)
 }
@@ -161,15 +160,13 @@ impl Target {
 }
 
 /// Follows the guest's page tables.
-fn physical(memory: &[u8], page_tables: u64, address: u64) -> Option<u64> {
+fn physical(memory: &GuestMemory, page_tables: u64, address: u64) -> Option<u64> {
     const PRESENT: u64 = 1;
     const BIG: u64 = 1 << 7;
     const FRAME: u64 = 0x000f_ffff_ffff_f000;
     let mut table = page_tables & FRAME;
     for shift in [39, 30, 21, 12] {
-        let place = usize::try_from(table + (address >> shift & 0x1ff) * 8).ok()?;
-        let entry = memory.get(place..place + 8)?;
-        let entry = u64::from_le_bytes(entry.try_into().ok()?);
+        let entry = u64::from_le_bytes(memory.array(table + (address >> shift & 0x1ff) * 8)?);
         if entry & PRESENT == 0 {
             return None;
         }
@@ -243,9 +240,8 @@ mod tests {
         for code in [&[0xf3, 0xa4][..], &[0x89], &[0x89, 0xc0], &[0x66; 15], &[]] {
             assert_eq!(decode_bytes(code, &general()), None, "{code:x?}");
         }
-        let mut memory = vec![0; 0x6000];
-        let mut set =
-            |at: usize, entry: u64| memory[at..at + 8].copy_from_slice(&entry.to_le_bytes());
+        let mut memory = GuestMemory::new(0x6000).unwrap();
+        let mut set = |at, entry: u64| memory.write(at, &entry.to_le_bytes());
         for (table, next) in [(0x1000, 0x2000), (0x2000, 0x3000), (0x3000, 0x4000)] {
             set(table, next | 1);
         }

@@ -1,9 +1,11 @@
 //! Tables that tell the guest which devices it has, in the words of ACPI.
 
-use super::{devices, io_apic, serial, virtio};
+use super::devices::{self, Kind};
+use super::{io_apic, serial};
 use acpi_tables::Aml;
 use acpi_tables::aml::{
-    Device, EISAName, IO, Interrupt, Memory32Fixed, Name, Package, Path, ResourceTemplate, Scope,
+    Device, EISAName, IO, Interrupt, Memory32Fixed, Method, Name, Notify, Package, Path,
+    ResourceTemplate, Scope,
 };
 use acpi_tables::fadt::{FADTBuilder, Flags};
 use acpi_tables::gas::{AccessSize, AddressSpace, GAS};
@@ -23,6 +25,8 @@ pub const RESET: u8 = 1;
 pub const SLEEP_NOW: u8 = 1 << 5;
 /// The state without power, as these tables number it.
 const OFF: u8 = 5;
+/// The interrupt of the power button.
+pub const BUTTON_PIN: usize = 3;
 
 const LOCAL_APIC: u32 = 0xfee0_0000;
 /// How Linux calls virtio devices whose registers are in memory.
@@ -38,7 +42,7 @@ fn bytes(table: &dyn Aml) -> Vec<u8> {
 }
 
 /// All tables as they lie from `address` on; the one that leads to the others comes first.
-pub fn tables(address: u64) -> Vec<u8> {
+pub fn tables(address: u64, processors: usize, devices: &[Kind]) -> Vec<u8> {
     let room = Rsdp::len().next_multiple_of(BETWEEN);
     let mut all = alloc::vec![0; room];
     let mut add = |table: Vec<u8>| {
@@ -47,9 +51,9 @@ pub fn tables(address: u64) -> Vec<u8> {
         all.resize(all.len().next_multiple_of(BETWEEN), 0);
         place
     };
-    let devices = add(list_devices());
+    let devices = add(list_devices(devices));
     let hardware = add(bytes(&hardware(devices)));
-    let interrupts = add(bytes(&interrupts()));
+    let interrupts = add(bytes(&interrupts(processors)));
     let mut list = XSDT::new(MAKER, MODEL, 1);
     list.add_entry(hardware);
     list.add_entry(interrupts);
@@ -86,19 +90,21 @@ fn hardware(devices: u64) -> acpi_tables::fadt::FADT {
     hardware.finalize()
 }
 
-fn interrupts() -> MADT {
+fn interrupts(processors: usize) -> MADT {
     let mut table = MADT::new(
         MAKER,
         MODEL,
         1,
         LocalInterruptController::Address(LOCAL_APIC),
     );
-    table.add_structure(ProcessorLocalApic::new(0, 0, EnabledStatus::Enabled));
+    for id in 0..processors as u8 {
+        table.add_structure(ProcessorLocalApic::new(id, id, EnabledStatus::Enabled));
+    }
     table.add_structure(IoApic::new(0, io_apic::ADDRESS as u32, 0));
     table
 }
 
-fn list_devices() -> Vec<u8> {
+fn list_devices(devices: &[Kind]) -> Vec<u8> {
     let identity = EISAName::new("PNP0501");
     let ports = IO::new(
         serial::FIRST_PORT,
@@ -115,16 +121,45 @@ fn list_devices() -> Vec<u8> {
     let serial = Device::new(Path::new("COM1"), parts);
     let off = Package::new(alloc::vec![&OFF, &0u8, &0u8, &0u8]);
     let mut code = bytes(&Scope::new(Path::new("_SB_"), alloc::vec![&serial]));
-    (0..devices::COUNT).for_each(|index| code.extend(virtio_device(index)));
+    code.extend(
+        devices
+            .iter()
+            .flat_map(|kind| virtio_device(*kind as usize)),
+    );
+    code.extend(power_button());
     code.extend(bytes(&Name::new(Path::new("_S5_"), &off)));
     let mut table = Sdt::new(*b"DSDT", 36, 2, MAKER, MODEL, 1);
     table.append_slice(&code);
     table.as_slice().to_vec()
 }
 
+/// The button, and the generic event device that reports it (ACPI 6.1, 5.6.9).
+fn power_button() -> Vec<u8> {
+    const PRESSED: u8 = 0x80;
+    let identity = Name::new(Path::new("_HID"), &EISAName::new("PNP0C0C"));
+    let button = Device::new(Path::new("PWRB"), alloc::vec![&identity]);
+    let interrupt = Interrupt::new(true, true, false, false, BUTTON_PIN as u32);
+    let resources = Name::new(
+        Path::new("_CRS"),
+        &ResourceTemplate::new(alloc::vec![&interrupt]),
+    );
+    let identity = Name::new(Path::new("_HID"), &"ACPI0013");
+    let path = Path::new("\\_SB_.PWRB");
+    let notify = Notify::new(&path, &PRESSED);
+    let method = Method::new(Path::new("_EVT"), 1, true, alloc::vec![&notify]);
+    let events = Device::new(
+        Path::new("GED_"),
+        alloc::vec![&identity as &dyn Aml, &resources, &method],
+    );
+    bytes(&Scope::new(
+        Path::new("_SB_"),
+        alloc::vec![&button, &events],
+    ))
+}
+
 fn virtio_device(index: usize) -> Vec<u8> {
-    let address = devices::ADDRESS + index as u64 * virtio::BYTES;
-    let registers = Memory32Fixed::new(true, address as u32, virtio::BYTES as u32);
+    let address = devices::ADDRESS + index as u64 * devices::BYTES;
+    let registers = Memory32Fixed::new(true, address as u32, devices::BYTES as u32);
     let pin = devices::FIRST_PIN + index;
     let interrupt = Interrupt::new(true, true, false, false, pin as u32);
     let resources = ResourceTemplate::new(alloc::vec![&registers, &interrupt]);
@@ -146,7 +181,7 @@ mod tests {
 
     #[test]
     fn one_table_leads_to_the_others_and_all_sums_are_right() {
-        let (address, tables) = (0xe_0000, tables(0xe_0000));
+        let (address, tables) = (0xe_0000, tables(0xe_0000, 2, &Kind::ALL));
         let number = |at: usize, bytes: usize| {
             let bytes = tables[at..at + bytes].iter().rev();
             bytes.fold(0, |all, byte| all << 8 | u64::from(*byte)) as usize

@@ -1,6 +1,7 @@
 //! The guest's local APIC in x2APIC mode: interrupts, and a timer.
 
 use crate::base::virtual_processor::{Event, State};
+use serde::{Deserialize, Serialize};
 
 /// Its registers among those of the processor, and the timer's deadline.
 pub const FIRST: u32 = 0x800;
@@ -9,15 +10,45 @@ pub const DEADLINE: u32 = 0x6e0;
 
 const TASK_PRIORITY: u32 = 0x808;
 const END_OF_INTERRUPT: u32 = 0x80b;
-const COMMAND: u32 = 0x830;
+pub const COMMAND: u32 = 0x830;
 const TIMER: u32 = 0x832;
 const OWN_COMMAND: u32 = 0x83f;
 
 const MASKED: u64 = 1 << 16;
-const NOT_FIXED: u64 = 0b111 << 8;
+
+/// An interrupt on its way to processors, as in the command register.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Signal(pub u64);
+
+impl Signal {
+    pub const fn reaches(self, from: usize, to: usize) -> bool {
+        const LOGICAL: u64 = 1 << 11;
+        let target = (self.0 >> 32) as u32;
+        match self.0 >> 18 & 0b11 {
+            1 => to == from,
+            2 => true,
+            3 => to != from,
+            _ if target == u32::MAX => true,
+            _ if self.0 & LOGICAL != 0 => target >> 16 == 0 && target >> to & 1 != 0,
+            _ => target as usize == to,
+        }
+    }
+}
+
+/// What the processor of an APIC does.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Activity {
+    /// Waits for a start-up interrupt.
+    Unstarted,
+    StartsAt(u8),
+    Runs,
+    Halted,
+    /// Halted with interrupts off.
+    Stopped,
+}
 
 /// One bit for each vector.
-#[derive(Default)]
+#[derive(Default, Serialize, Deserialize)]
 struct Vectors([u64; 4]);
 
 impl Vectors {
@@ -42,7 +73,10 @@ impl Vectors {
     }
 }
 
+#[derive(Serialize, Deserialize)]
 pub struct Apic {
+    pub activity: Activity,
+    has_non_maskable: bool,
     requested: Vectors,
     /// Those that the guest works on.
     served: Vectors,
@@ -50,7 +84,7 @@ pub struct Apic {
     timer: u64,
     /// Of the time stamp counter; 0 while the timer is off.
     deadline: u64,
-    others: [u32; (LAST - FIRST + 1) as usize],
+    others: [[u32; 32]; 2],
 }
 
 impl Default for Apic {
@@ -61,24 +95,26 @@ impl Default for Apic {
             task_priority: 0,
             timer: MASKED,
             deadline: 0,
-            others: [0; (LAST - FIRST + 1) as usize],
+            others: [[0; 32]; 2],
+            activity: Activity::Unstarted,
+            has_non_maskable: false,
         }
     }
 }
 
 impl Apic {
-    pub fn read(&self, register: u32) -> u64 {
+    pub fn read(&self, processor: usize, register: u32) -> u64 {
         match register {
             DEADLINE => self.deadline,
-            0x802 => 0,
+            0x802 => processor as u64,
             // Version, and the number of its last local entry.
             0x803 => 5 << 16 | 0x14,
             TASK_PRIORITY => self.task_priority.into(),
-            0x80d => 1,
+            0x80d => 1 << processor,
             0x810..=0x817 => self.served.part(register - 0x810),
             0x820..=0x827 => self.requested.part(register - 0x820),
             TIMER => self.timer,
-            FIRST..=LAST => self.others[(register - FIRST) as usize].into(),
+            FIRST..=LAST => self.others.as_flattened()[(register - FIRST) as usize].into(),
             _ => 0,
         }
     }
@@ -92,12 +128,35 @@ impl Apic {
                     self.served.remove(vector);
                 }
             }
-            // There is one processor, so all that is sent to any is for itself.
-            COMMAND if value & NOT_FIXED == 0 => self.request(value as u8),
             OWN_COMMAND => self.request(value as u8),
             TIMER => self.timer = value,
-            FIRST..=LAST => self.others[(register - FIRST) as usize] = value as u32,
+            FIRST..=LAST => {
+                self.others.as_flattened_mut()[(register - FIRST) as usize] = value as u32
+            }
             _ => {}
+        }
+    }
+
+    pub fn receive(&mut self, Signal(signal): Signal) {
+        const ASSERTS: u64 = 1 << 14;
+        match signal >> 8 & 0b111 {
+            0 | 1 => self.request(signal as u8),
+            4 => self.has_non_maskable = true,
+            5 if signal & ASSERTS != 0 => *self = Self::default(),
+            6 if self.activity == Activity::Unstarted => {
+                self.activity = Activity::StartsAt(signal as u8)
+            }
+            _ => {}
+        }
+    }
+
+    /// Has its processor something to do?
+    pub fn is_awake(&self) -> bool {
+        match self.activity {
+            Activity::Runs | Activity::StartsAt(_) => true,
+            Activity::Halted => self.has_non_maskable || self.next().is_some(),
+            Activity::Stopped => self.has_non_maskable,
+            Activity::Unstarted => false,
         }
     }
 
@@ -131,6 +190,9 @@ impl Apic {
     /// Interrupts the guest, or asks to be told when it can be interrupted.
     pub fn deliver(&mut self, state: &mut State) {
         state.wants_opening = false;
+        if state.event.is_none() && core::mem::take(&mut self.has_non_maskable) {
+            state.event = Some(Event::NonMaskable);
+        }
         let Some(vector) = self.next() else {
             return;
         };
@@ -182,7 +244,7 @@ mod tests {
         apic.pass_time(99);
         assert_eq!(apic.next(), None);
         apic.pass_time(100);
-        assert_eq!((apic.next(), apic.read(DEADLINE)), (Some(0xec), 0));
-        assert_eq!(apic.read(0x827), 1 << 12);
+        assert_eq!((apic.next(), apic.read(0, DEADLINE)), (Some(0xec), 0));
+        assert_eq!(apic.read(0, 0x827), 1 << 12);
     }
 }

@@ -2,10 +2,6 @@
 //!
 //! The guest reads the time stamp counter, and a page that says what it means.
 
-use crate::base::time::Instant;
-use crate::base::virtual_processor::Ticks;
-use crate::base::wall_time::WallTime;
-
 /// The guest writes there where it wants the wall time of its start, and where the page.
 pub const WALL_TIME: u32 = 0x4b56_4d00;
 pub const SYSTEM_TIME: u32 = 0x4b56_4d01;
@@ -23,23 +19,19 @@ fn scale(hz: u64) -> (u32, u8) {
     (((SECOND << 32) / hz) as u32, shift)
 }
 
-/// `pvclock_vcpu_time_info`.
-pub fn system_time(ticks: Ticks, started: Instant) -> [u8; 32] {
-    let (factor, shift) = scale(ticks.hz);
+/// `pvclock_vcpu_time_info`; the counter is 0 when the machine is switched on.
+pub fn system_time(hz: u64) -> [u8; 32] {
+    let (factor, shift) = scale(hz);
     let mut page = [0; 32];
     // Even versions are complete.
     page[..4].copy_from_slice(&2_u32.to_le_bytes());
-    page[8..16].copy_from_slice(&ticks.count.to_le_bytes());
-    let passed = ticks.now.since(started).as_nanos();
-    page[16..24].copy_from_slice(&passed.to_le_bytes());
     page[24..28].copy_from_slice(&factor.to_le_bytes());
     (page[28], page[29]) = (shift, NEVER_JUMPS);
     page
 }
 
 /// `pvclock_wall_clock`: when the guest was started.
-pub fn wall_time(started: Option<WallTime>) -> [u8; 12] {
-    let nanos = started.map_or(0, WallTime::as_nanos);
+pub fn wall_time(nanos: u64) -> [u8; 12] {
     let mut text = [0; 12];
     text[..4].copy_from_slice(&2_u32.to_le_bytes());
     text[4..8].copy_from_slice(&((nanos / SECOND) as u32).to_le_bytes());

@@ -1,43 +1,40 @@
 //! `vm`: runs virtual machines, and shows what becomes of them.
 
-use super::devices::Devices;
-use super::disk::Disk;
-use super::guest::{Guest, State};
-use super::machine::VirtualMachine;
-use super::network_card::NetworkCard;
-use super::settings::{OPTIONS, Settings};
-use super::{Guests, linux, volumes};
-use crate::base::digest::{Hex, sha256};
-use crate::base::job::Order;
+use super::claim::{Claim, RARELY, retry};
+use super::devices::Kind;
+use super::guest::{Body, Guest, KILLED};
+use super::launch::Launch;
+use super::processor::{EXIT_REASONS, Turn};
+use super::settings::{OPTIONS, Settings, parse_size};
+use super::{Guests, acpi, copies, migration};
+use crate::base::digest::Hex;
 use crate::base::report::Report;
 use crate::base::time::Duration;
-use crate::base::virtual_processor::VirtualProcessor;
-use crate::net::network::Network;
-use crate::security::Security;
-use crate::storage::Storage;
-use crate::storage::commands::files::read_pieces;
-use crate::storage::volumes::VolumeId;
+use crate::memory::guest::PAGE_BYTES;
 use crate::subsystem::*;
 use crate::workloads::name::Name;
 use alloc::boxed::Box;
+use alloc::vec::Vec;
 
 /// Two large files from a slow disk.
 const LIMIT: Duration = Duration::from_secs(120);
-/// About what it takes to measure and lay out a kernel, and to clear the rest of the memory.
-const PREPARE: Duration = Duration::from_millis(100);
+/// How long a guest has to shut down.
+const STOP_WITHIN: Duration = Duration::from_secs(30);
 const LINES_USUAL: usize = 20;
 /// Whoever connects sees what was said last.
 const SHOWN_AGAIN: u64 = 1024;
 
 const NAME: Argument = required("NAME", Word::Text);
+const VOLUME: Argument = required("VOLUME", Word::Text);
 
 pub const ROWS: Rows = &[command(
     Group::Workloads,
     "vm",
     "run virtual machines",
-    "Options of create: kernel=FILE and initrd=FILE on the exchange partition, mem=SIZE (usually 128M), disk=VOLUME of storage, net=PORT to share a network port such as eth0, 'cmdline=WORDS' for the kernel (usually console=ttyS0).",
+    "Options of create: kernel=FILE and initrd=FILE on the exchange partition, mem=SIZE (8M to 3G, usually 128M), cpus=1..8, disk=VOLUME of storage, net=PORT to share a network port such as eth0, mac=ADDRESS, display=WIDTHxHEIGHT, zone=ZONE or parent=MACHINE (see scalability), 'cmdline=WORDS' for the kernel (usually console=ttyS0).",
     actions! {
         "list" [] "list virtual machines", LOOK, look(list);
+        "stats" [NAME] "show memory, exits and devices of a virtual machine", LOOK, look(statistics);
         "create" [NAME, any_number_of("OPTION", Word::Phrase(offer))]
             "describe a new virtual machine", ADMINISTER, change(create);
         "start" [NAME] "switch a virtual machine on", ADMINISTER_FROM_FILE, change(start);
@@ -49,6 +46,19 @@ pub const ROWS: Rows = &[command(
             "type a line at the console of a virtual machine", ADMINISTER, change(type_line);
         "pause" [NAME] "pause a virtual machine", ADMINISTER, change(pause);
         "resume" [NAME] "resume a paused virtual machine", ADMINISTER, change(resume);
+        "display" [optional("NAME", Word::Text)] "show the screen of a virtual machine, or the shell; F12 switches",
+            ADMINISTER, change(display);
+        "balloon" [NAME, required("SIZE", Word::Text)] "ask a virtual machine to use only so much memory",
+            ADMINISTER, change(balloon);
+        "clone" [NAME, required("NEW", Word::Text), any_number_of("OPTION", Word::Text)]
+            "start a copy of a running virtual machine", ADMINISTER, change(copies::clone);
+        "snapshot" [NAME, VOLUME] "save a running virtual machine to a new volume",
+            ADMINISTER_TO_FILE, change(copies::snapshot);
+        "restore" [NAME, VOLUME] "run a virtual machine from a snapshot, and roll its disk back",
+            ADMINISTER_FROM_FILE, change(copies::restore);
+        "migrate" [NAME, required("NODE", Word::Number { least: 1, most: 254 })]
+            "move a running virtual machine to another node", ADMINISTER, change(migration::migrate);
+        "stop" [NAME] "press the power button of a virtual machine", ADMINISTER, change(stop);
         "kill" [NAME] "switch a virtual machine off without asking it", ADMINISTER, change(kill);
         "delete" [NAME] "forget a virtual machine that is off", ADMINISTER, change(delete);
     },
@@ -67,124 +77,84 @@ fn list(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failur
     for guest in &around.get::<Guests>().all {
         let settings = &guest.settings;
         table.row(cells! {
-            settings.name.as_str(), guest.state.name(), now.since(guest.since), guest.busy,
-            settings.memory_bytes, guest.exits, guest.ending.as_str()
+            settings.name.as_str(), guest.state(), now.since(guest.since), guest.statistics.busy,
+            settings.memory_bytes, guest.statistics.exits.iter().sum::<u64>(), guest.ending.as_str()
         });
     }
     Ok(())
 }
 
+fn statistics(call: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
+    let guest @ Guest {
+        settings,
+        statistics,
+        ..
+    } = around.get::<Guests>().get(name_in(call))?;
+    let digest = guest.digest.map(|it| alloc::format!("{}", Hex(&it)));
+    report
+        .fields("machine")
+        .text("state", guest.state())
+        .text(
+            "options",
+            &settings
+                .words
+                .iter()
+                .filter(|it| !it.starts_with("cmdline="))
+                .cloned()
+                .collect::<Vec<_>>()
+                .join(" "),
+        )
+        .value(
+            "tenant",
+            guest.running().map(|it| it.account.tenant.index()),
+        )
+        .value("sha256", digest.as_deref())
+        .value("busy_ns", statistics.busy)
+        .value("reserved_bytes", statistics.reserved_bytes)
+        .value("used_bytes", statistics.used_bytes);
+    let mut table = report.table("devices", columns![device requests protocol_errors]);
+    for kind in settings.devices() {
+        let counts = statistics.devices[kind as usize];
+        table.row(cells! { kind.facts().0, counts.requests, counts.protocol_errors });
+    }
+    let mut table = report.table("exits", columns![reason count]);
+    for (reason, count) in EXIT_REASONS
+        .into_iter()
+        .zip(statistics.exits)
+        .filter(|it| it.1 > 0)
+    {
+        table.row(cells! { reason, count });
+    }
+    Ok(())
+}
+
 fn create(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
-    let words = call.arguments.get(1..).unwrap_or_default();
-    let settings = Settings::parse(call.text(0).unwrap_or_default(), words)?;
-    let guest = Guest::new(settings, around.now());
-    around.get_mut::<Guests>().add(guest)?;
+    let (now, mut settings) = (
+        around.now(),
+        Settings::parse(name_in(call), &call.arguments[1..])?,
+    );
+    if settings.hardware.is_none() {
+        settings.choose_hardware(around.seed());
+    }
+    around.get_mut::<Guests>().add(now, settings)?;
     done("created", call, report)
 }
 
 fn start(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
     let guest = guest(call, around)?;
-    if guest.state != State::Off {
-        return Err("the machine is running already".into());
-    }
-    let settings = guest.settings.clone();
-    let subject = call.subject;
-    let [a, b, c, d] = around.seed();
-    // Locally administered.
-    let hardware = (!settings.port.is_empty()).then_some([0x52, 0x59, a, b, c, d]);
-    let volume = match &*settings.volume {
-        "" => None,
-        name => Some(disk_of(around, name)?),
-    };
-    let mut processor = around.machine.virtual_processor(settings.memory_bytes)?;
+    guest.check_off()?;
+    let (name, (reply, started)) = (guest.settings.name.clone(), question());
+    guest.body = Body::Starting(Launch::new(call.subject, Some(reply)));
     Ok(Then::wait(LIMIT, async move |mut cx| {
-        let mut end = linux::FILES;
-        read_into(&mut cx, &settings.kernel, &mut *processor, &mut end).await?;
-        let kernel_bytes = end - linux::FILES;
-        if !settings.ram_disk.is_empty() {
-            read_into(&mut cx, &settings.ram_disk, &mut *processor, &mut end).await?;
-        }
-        let disk_bytes = end - linux::FILES - kernel_bytes;
-        let (name, port) = (settings.name.clone(), settings.port.clone());
-        let prepared = cx.with(|around, _| {
-            let wall_time = around.clock.at(around.now());
-            around.start_job(Order::usual(PREPARE), move || {
-                let (state, memory) = processor.parts();
-                let sizes = (kernel_bytes, disk_bytes);
-                let files = &memory[linux::FILES..linux::FILES + kernel_bytes + disk_bytes];
-                let digest = sha256(&[files, settings.command_line.as_bytes()]);
-                linux::prepare(memory, state, sizes, &settings.command_line)?;
-                let devices = Devices {
-                    card: hardware.map(NetworkCard::new),
-                    disk: volume.map(|(_, blocks)| Disk::new(blocks)),
-                };
-                let machine = Box::new(VirtualMachine::new(processor, wall_time, devices));
-                Ok((machine, digest))
-            })
-        })?;
-        let (machine, digest) = prepared
-            .await?
-            .map_err(|why: &str| Failure::new(format_args!("{why}")))?;
-        cx.with(|around, _| {
-            let now = around.now();
-            if around.get_mut::<Guests>().find(&name)?.state != State::Off {
-                return Err("the machine is running already");
-            }
-            if let Some((volume, _)) = volume {
-                around.get::<Guests>().check_free(volume)?;
-            }
-            let what = format_args!("vm={name} sha256={}", Hex(&digest));
-            let security = around.get_mut::<Security>();
-            security.measure_launch(now, subject, "vm", what)?;
-            if let Some(hardware) = hardware {
-                let network = around.get_mut::<Network>();
-                network.attach_station(&port, hardware)?;
-            }
-            let guests = around.get_mut::<Guests>();
-            guests.started += 1;
-            let number = guests.started;
-            let guest = guests.find(&name)?;
-            guest.start(now, machine);
-            (guest.hardware, guest.number) = (hardware, number);
-            guest.volume = volume.map(|(volume, _)| volume);
-            Ok(())
-        })?;
+        started.await??;
         cx.say(format_args!("started {name}; see vm console {name}"));
         Ok(())
     }))
 }
 
-/// The volume of that name, which no other machine may use at the same time.
-fn disk_of(around: &mut Around, name: &str) -> Result<(VolumeId, u64), Failure> {
-    let found = volumes::find(&around.get::<Storage>().volumes, name)?;
-    around.get::<Guests>().check_free(found.0)?;
-    around.with(|guests: &mut Guests, around| {
-        guests
-            .volumes
-            .open(|bytes| around.machine.take_buffer(bytes));
-    });
-    Ok(found)
-}
-
-/// Puts a file into the guest's memory from `end` on, and moves that behind it.
-async fn read_into(
-    cx: &mut Cx,
-    path: &str,
-    processor: &mut dyn VirtualProcessor,
-    end: &mut usize,
-) -> Result<(), Failure> {
-    read_pieces(cx, path, &mut |piece| {
-        let start = core::mem::replace(end, *end + piece.len());
-        let place = processor.parts().1.get_mut(start..*end)?;
-        place.copy_from_slice(piece);
-        Some(())
-    })
-    .await
-}
-
 fn console(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
     let guest = guest(call, around)?;
-    if guest.state == State::Off {
+    if guest.check_off().is_ok() {
         return Err("the machine is off; see vm start and vm logs".into());
     }
     Ok(Then::Attach(Box::new(SerialLine {
@@ -201,24 +171,20 @@ struct SerialLine {
 
 impl Terminal for SerialLine {
     fn talk(&mut self, around: &mut Around, keys: &[u8], room: usize) -> Option<Said> {
-        let now = around.now();
-        let guest = around.get_mut::<Guests>().find(&self.name).ok()?;
-        let shown = guest.printed.after(&mut self.seen, room);
         let taken = match keys {
             [] => 0,
-            keys => guest.type_keys(now, keys).unwrap_or(keys.len()),
+            keys => type_keys(around, &self.name, keys).unwrap_or(keys.len()),
         };
-        let is_over = guest.state == State::Off && shown.is_empty();
+        let guest = around.get::<Guests>().get(&self.name).ok()?;
+        let shown = guest.printed.after(&mut self.seen, room);
+        let is_over = guest.check_off().is_ok() && shown.is_empty();
         (!is_over).then_some(Said { taken, shown })
     }
 }
 
 fn logs(call: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
-    let name = call.text(0).unwrap_or_default();
     let lines = call.number(1).map_or(LINES_USUAL, |lines| lines as usize);
-    let mut all = around.get::<Guests>().all.iter();
-    let guest = all.find(|it| it.settings.name.as_str() == name);
-    let guest = guest.ok_or(Guests::UNKNOWN)?;
+    let guest = around.get::<Guests>().get(name_in(call))?;
     let mut text = report.text("");
     guest.printed.visit_lines(lines, |line| {
         text.line(line.trim_end_matches('\r'));
@@ -226,62 +192,161 @@ fn logs(call: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Fai
     Ok(())
 }
 
+fn type_keys(around: &mut Around, name: &str, keys: &[u8]) -> Result<usize, Failure> {
+    around.with(|guests: &mut Guests, around| {
+        let running = guests.find(name)?.running_mut()?;
+        Ok(running
+            .console
+            .type_keys(around, &mut running.account, keys)?)
+    })
+}
+
 fn type_line(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
-    let now = around.now();
-    let guest = guest(call, around)?;
-    let mut keys = call.arguments.get(1..).unwrap_or_default().join(" ");
-    keys.push('\r');
-    if guest.type_keys(now, keys.as_bytes())? < keys.len() {
+    let keys = call.arguments[1..].join(" ") + "\r";
+    if type_keys(around, name_in(call), keys.as_bytes())? < keys.len() {
         return Err("the machine has not read all that was typed before; try again".into());
     }
     Ok(Then::Done)
 }
 
 fn pause(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
-    guest(call, around)?.pause()?;
+    set_paused(call, around, true)?;
     done("paused", call, report)
 }
 
 fn resume(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
-    let now = around.now();
-    guest(call, around)?.resume(now)?;
+    set_paused(call, around, false)?;
     done("resumed", call, report)
 }
 
-fn kill(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
-    let now = around.now();
-    let guest = guest(call, around)?;
-    guest.kill(now)?;
-    let name = guest.settings.name.clone();
-    // A core may still run it.
+fn set_paused(call: &Call<'_>, around: &mut Around, is_paused: bool) -> Result<(), Failure> {
+    let running = guest(call, around)?.running_mut()?;
+    match (
+        core::mem::replace(&mut running.is_paused, is_paused),
+        is_paused,
+    ) {
+        (true, true) => return Err("the machine is paused already".into()),
+        (false, false) => return Err("the machine is not paused".into()),
+        _ => around.get_mut::<Guests>().kept.is_changed = true,
+    }
+    Ok(())
+}
+
+fn display(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
+    around.with(|guests: &mut Guests, around| {
+        if let Some(name) = call.text(0) {
+            let guest = guests.find(name)?;
+            guest.running_mut()?;
+            guest
+                .settings
+                .display
+                .ok_or("the machine has no screen; create it with display=1024x768")?;
+        }
+        let display = around
+            .machine
+            .display()
+            .ok_or("this node has no virtio display")?;
+        guests.screen.show(
+            display,
+            guests
+                .all
+                .iter()
+                .find(|it| it.settings.name == *name_in(call)),
+        );
+        Ok(Then::Done)
+    })
+}
+
+fn balloon(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
+    let claim = Claim::new(around, name_in(call))?;
+    let surplus = call
+        .text(1)
+        .and_then(parse_size)
+        .and_then(|bytes| claim.settings.memory_bytes.checked_sub(bytes));
+    let surplus =
+        surplus.ok_or("invalid SIZE; expected a size such as 64M, at most the machine's memory")?;
     Ok(Then::wait(LIMIT, async move |mut cx| {
-        let is_off = |around: &Around| {
-            let mut all = around.get::<Guests>().all.iter();
-            all.all(|it| it.settings.name != name || it.state == State::Off)
-        };
-        cx.until(is_off).await;
-        cx.say(format_args!("killed {name}"));
+        claim
+            .with(&mut cx, |_, board, _| {
+                board.chips.devices.balloon.wanted = (surplus / PAGE_BYTES) as u32;
+                board
+                    .chips
+                    .devices
+                    .transport(Kind::Balloon)
+                    .on_configuration_changed();
+                board.interrupt(None);
+            })
+            .await?;
+        cx.say(format_args!(
+            "asked the guest; see vm stats {}",
+            claim.settings.name
+        ));
         Ok(())
     }))
 }
 
-fn delete(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
-    if guest(call, around)?.state != State::Off {
-        return Err("the machine is running; kill it first".into());
+fn stop(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
+    let claim = Claim::new(around, name_in(call))?;
+    Ok(Then::wait(LIMIT, async move |mut cx| {
+        let pressed = claim.with(&mut cx, |running, board, _| {
+            let signal = board.chips.io_apic.signal(acpi::BUTTON_PIN)?;
+            running.is_paused = false;
+            Some(board.send(None, signal))
+        });
+        pressed
+            .await?
+            .ok_or("the guest does not listen to its power button; see vm kill")?;
+        wait_until_off(&mut cx, &claim.settings.name, "stopped").await
+    }))
+}
+
+fn kill(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
+    let guest = guest(call, around)?;
+    match &mut guest.body {
+        Body::Starting(_) => guest.body = Body::Off,
+        _ => guest.running_mut()?.ending = Some(Turn::Failed(KILLED)),
     }
-    let name = call.text(0).unwrap_or_default();
+    let name = guest.settings.name.clone();
+    around.get_mut::<Guests>().kept.is_changed = true;
+    Ok(Then::wait(LIMIT, async move |mut cx| {
+        wait_until_off(&mut cx, &name, KILLED).await
+    }))
+}
+
+async fn wait_until_off(cx: &mut Cx, name: &str, what: &str) -> Result<(), Failure> {
+    let until = cx.with(|around, _| around.now() + STOP_WITHIN);
+    retry(cx, RARELY, |guests, around| {
+        match guests.get(name)?.check_off() {
+            Err(_) if around.now() >= until => {
+                Err("the machine is still on; see vm logs and vm kill".into())
+            }
+            off => Ok(off.ok()),
+        }
+    })
+    .await?;
+    cx.say(format_args!("{what} {name}"));
+    Ok(())
+}
+
+fn delete(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
+    guest(call, around)?.check_off()?;
     let guests = around.get_mut::<Guests>();
-    guests.all.retain(|it| it.settings.name.as_str() != name);
+    guests.check_childless(name_in(call))?;
+    guests.remove(name_in(call));
     done("deleted", call, report)
 }
 
-fn guest<'a>(call: &Call<'_>, around: &'a mut Around) -> Result<&'a mut Guest, Failure> {
-    let name = call.text(0).unwrap_or_default();
-    Ok(around.get_mut::<Guests>().find(name)?)
+pub fn name_in<'a>(call: &Call<'a>) -> &'a str {
+    call.text(0).unwrap_or_default()
 }
 
-fn done(what: &str, call: &Call<'_>, report: &mut Report) -> Result<Then, Failure> {
-    let name = call.text(0).unwrap_or_default();
-    report.text("").line(format_args!("{what} {name}"));
+fn guest<'a>(call: &Call<'_>, around: &'a mut Around) -> Result<&'a mut Guest, Failure> {
+    Ok(around.get_mut::<Guests>().find(name_in(call))?)
+}
+
+pub fn done(what: &str, call: &Call<'_>, report: &mut Report) -> Result<Then, Failure> {
+    report
+        .text("")
+        .line(format_args!("{what} {}", name_in(call)));
     Ok(Then::Done)
 }

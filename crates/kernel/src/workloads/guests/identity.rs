@@ -8,7 +8,7 @@ const SIGNATURE: [u32; 4] = [0x4000_0001, 0x4b4d_564b, 0x564b_4d56, 0x4d];
 const PARAVIRTUAL: u32 = 1 << 3 | 1 << 24;
 
 /// `real` is what the real processor answers to the same.
-pub fn answer(leaf: u32, subleaf: u32, real: [u32; 4]) -> [u32; 4] {
+pub fn answer(processor: u32, leaf: u32, subleaf: u32, real: [u32; 4]) -> [u32; 4] {
     const X2APIC: u32 = 1 << 21;
     const DEADLINE_TIMER: u32 = 1 << 24;
     const HYPERVISOR: u32 = 1 << 31;
@@ -16,10 +16,10 @@ pub fn answer(leaf: u32, subleaf: u32, real: [u32; 4]) -> [u32; 4] {
     let [a, b, c, d] = real;
     match leaf {
         0 => [a.min(0xb), b, c, d],
-        // No MONITOR, FMA, XSAVE, AVX, F16C; no machine checks, no MTRR; one processor.
+        // No MONITOR, FMA, XSAVE, AVX, F16C; no machine checks, no MTRR; one processor in each socket.
         1 => [
             a,
-            b & 0x0000_ffff | 1 << 16,
+            b & 0x0000_ffff | 1 << 16 | processor << 24,
             c & !(1 << 3 | 1 << 12 | 0b1111 << 26) | X2APIC | DEADLINE_TIMER | HYPERVISOR,
             d & !(1 << 7 | 1 << 12 | 1 << 14 | 1 << 28),
         ],
@@ -28,15 +28,20 @@ pub fn answer(leaf: u32, subleaf: u32, real: [u32; 4]) -> [u32; 4] {
         7 if subleaf == 0 => [
             0,
             b & !(1 << 5 | 1 << 14 | 1 << 16 | 1 << 17 | 1 << 21 | 0xdc00_0000 | 1 << 25),
-            c & (1 << 2 | 1 << 8 | 1 << 22),
+            c & (1 << 2 | 1 << 8),
             0,
         ],
-        0xb => [0, 0, subleaf, 0],
+        0xb => [0, 0, subleaf, processor],
         0x4000_0000 => SIGNATURE,
         0x4000_0001 => [PARAVIRTUAL, 0, 0, 0],
         0x8000_0000 => [a.min(0x8000_0008), b, c, d],
-        // No AMD-V, instruction sampling, XOP, FMA4, topology, performance counters, MWAITX.
-        0x8000_0001 => [a, b, c & 0x0000_01fb, d & !(1 << 7 | 1 << 12 | 1 << 14)],
+        // No AMD-V, instruction sampling, XOP, FMA4, topology, performance counters, MWAITX, RDTSCP.
+        0x8000_0001 => [
+            a,
+            b,
+            c & 0x0000_01f9,
+            d & !(1 << 27 | 1 << 7 | 1 << 12 | 1 << 14),
+        ],
         0x8000_0002..=0x8000_0006 => real,
         0x8000_0007 => [0, 0, 0, NEVER_STOPS],
         0x8000_0008 => [a, 0, 0, 0],
@@ -51,10 +56,10 @@ mod tests {
     #[test]
     fn a_guest_sees_one_processor_without_what_is_not_switched_for_it() {
         let all = [u32::MAX; 4];
-        let [_, b, c, d] = answer(1, 0, all);
+        let [_, b, c, d] = answer(0, 1, 0, all);
         assert_eq!((b >> 16, c >> 26 & 0b1111, d >> 7 & 1), (1, 0, 0));
-        assert_eq!(answer(0xd, 0, all), [0; 4]);
-        assert_eq!(answer(0x8000_0001, 0, all)[2] >> 2 & 1, 0);
-        assert_eq!(answer(0x4000_0000, 0, all)[1].to_le_bytes(), *b"KVMK");
+        assert_eq!(answer(0, 0xd, 0, all), [0; 4]);
+        assert_eq!(answer(0, 0x8000_0001, 0, all)[2] >> 2 & 1, 0);
+        assert_eq!(answer(0, 0x4000_0000, 0, all)[1].to_le_bytes(), *b"KVMK");
     }
 }

@@ -1,16 +1,20 @@
 //! The guest's I/O APIC: which vector a device's interrupt has.
 
+use super::apic::Signal;
+use serde::{Deserialize, Serialize};
+
 /// Where Linux finds it.
 pub const ADDRESS: u64 = 0xfec0_0000;
 pub const BYTES: u64 = 0x1000;
 /// Serial port and devices; Linux asks for each pin several times at boot.
-pub const PINS: usize = 8;
+pub const PINS: usize = 12;
 
 const SELECT: u64 = 0;
 const WINDOW: u64 = 0x10;
 const VERSION: u32 = 0x11 | (PINS as u32 - 1) << 16;
 const MASKED: u64 = 1 << 16;
 
+#[derive(Serialize, Deserialize)]
 pub struct IoApic {
     selected: u32,
     pins: [u64; PINS],
@@ -57,10 +61,10 @@ impl IoApic {
         (pin < PINS).then_some((pin, half % 2 * 32))
     }
 
-    /// The vector for an interrupt at that pin, unless it is masked.
-    pub fn vector(&self, pin: usize) -> Option<u8> {
+    /// What an interrupt at that pin sends, unless it is masked.
+    pub fn signal(&self, pin: usize) -> Option<Signal> {
         let entry = *self.pins.get(pin)?;
-        (entry & MASKED == 0).then_some(entry as u8)
+        (entry & MASKED == 0).then_some(Signal(entry >> 56 << 32 | entry & 0x8ff))
     }
 }
 
@@ -71,16 +75,16 @@ mod tests {
     #[test]
     fn a_pin_has_the_vector_that_the_guest_gives_it() {
         let mut io_apic = IoApic::default();
-        assert_eq!(io_apic.vector(4), None);
+        assert_eq!(io_apic.signal(4), None);
         for (selected, value) in [(0x18, 0x0000_0024), (0x19, 0x0100_0000), (0xff, 1)] {
             io_apic.write(SELECT, selected);
             io_apic.write(WINDOW, value);
         }
-        assert_eq!(io_apic.vector(4), Some(0x24));
+        assert_eq!(io_apic.signal(4), Some(Signal(1 << 32 | 0x24)));
         io_apic.write(SELECT, 0x19);
         assert_eq!(io_apic.read(WINDOW), 0x0100_0000);
         io_apic.write(SELECT, 1);
         assert_eq!(io_apic.read(WINDOW) >> 16, PINS as u32 - 1);
-        assert_eq!(io_apic.vector(PINS), None);
+        assert_eq!(io_apic.signal(PINS), None);
     }
 }

@@ -1,38 +1,56 @@
 //! Virtual machines: other operating systems that run beside each other.
 //!
-//! A machine runs in slices, as jobs on other cores. Between two slices it is here, and its console is served.
+//! Each processor of a machine runs in slices, as jobs on other cores, while the control loop serves the devices.
 //!
-//! Limits: `GUESTS_MAX`; their memory is what the node has free.
+//! Limits: those below; their memory is what the node has free.
 
 mod access;
 mod acpi;
 mod apic;
+mod arrival;
+mod claim;
 mod clock;
 mod commands;
+mod copies;
 mod devices;
-mod disk;
 mod guest;
 mod identity;
 mod io_apic;
+mod kept;
+mod launch;
 mod linux;
 mod machine;
-mod network_card;
+mod migration;
+mod processor;
+mod records;
+mod running;
+mod screen;
 mod serial;
 mod settings;
-mod virtio;
 mod volumes;
+mod zones;
 
-use self::guest::{Body, Guest, Slice};
+use self::arrival::Arrival;
+use self::devices::disk::Disk;
+use self::guest::{Afterwards, Body, Guest};
+use self::kept::Kept;
+use self::machine::Parts;
+use self::running::Running;
+use self::screen::Screen;
+use self::settings::Settings;
 use self::volumes::Desk;
-use crate::base::job::Order;
-use crate::base::log::Level;
+use self::zones::Zones;
+use crate::base::digest::{Digest, Hex};
 use crate::base::measurement::{Value, Visit, hand_out};
 use crate::base::metric::Usage;
-use crate::base::time::{Duration, Instant};
-use crate::net::network::Network;
-use crate::storage::Storage;
-use crate::storage::volumes::VolumeId;
-use crate::subsystem::{Around, Entry, Subsystem};
+use crate::base::subject::Subject;
+use crate::base::time::Instant;
+use crate::cluster::bulk::BulkId;
+use crate::limits::JOBS_MAX;
+use crate::memory::guest::NO_MEMORY;
+use crate::net::stations::STATION_BYTES_MAX;
+use crate::security::Security;
+use crate::subsystem::{Around, Entry, Failure, Reply, Subsystem};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
@@ -42,170 +60,235 @@ limits! {
 }
 
 pub const ENTRY: Entry = Entry {
-    commands: &[commands::ROWS],
-    limits: &[OWN],
+    commands: &[commands::ROWS, zones::ROWS],
+    limits: &[OWN, zones::OWN],
+    logs: &[kept::LOG],
     ..Entry::of(|_| Box::<Guests>::default())
 };
 
-/// About what a slice takes.
-const SLICE: Duration = Duration::from_millis(5);
-/// When it is tried again to find a core.
-const CORE_AGAIN: Duration = Duration::from_millis(1);
+/// The other jobs are left to the rest of the node.
+const PROCESSOR_JOBS_MAX: usize = JOBS_MAX / 2;
+/// What a machine's frames, rules and pictures can take of the heap; its list of pages comes on top.
+const HEAP_BYTES: usize = STATION_BYTES_MAX + (3 << 19);
 
 #[derive(Default)]
 pub struct Guests {
     all: Vec<Guest>,
-    volumes: Desk,
-    /// Machines that were started since boot.
-    started: u32,
+    zones: Zones,
+    desk: Desk,
+    screen: Screen,
+    kept: Kept,
+    arrivals: Vec<Arrival>,
+    /// The streams of machines that leave; each is closed when its command has ended.
+    departures: Vec<(BulkId, Reply<()>)>,
+    /// Commands that wait for the next tick, which comes by that time.
+    waiting: Vec<(Instant, Reply<()>)>,
     refused: u64,
 }
 
 impl Guests {
     const UNKNOWN: &str = "no virtual machine has that name; see vm list";
 
-    fn find(&mut self, name: &str) -> Result<&mut Guest, &'static str> {
-        let mut all = self.all.iter_mut();
-        let found = all.find(|guest| guest.settings.name.as_str() == name);
-        found.ok_or(Self::UNKNOWN)
+    fn get(&self, name: &str) -> Result<&Guest, &'static str> {
+        self.all
+            .iter()
+            .find(|guest| guest.settings.name == *name)
+            .ok_or(Self::UNKNOWN)
     }
 
-    fn add(&mut self, guest: Guest) -> Result<(), &'static str> {
-        if self.find(&guest.settings.name).is_ok() {
-            return Err("a virtual machine has that name already; see vm list");
+    fn find(&mut self, name: &str) -> Result<&mut Guest, &'static str> {
+        self.all
+            .iter_mut()
+            .find(|guest| guest.settings.name == *name)
+            .ok_or(Self::UNKNOWN)
+    }
+
+    fn running(&self) -> impl Iterator<Item = &Running> {
+        self.all.iter().filter_map(Guest::running)
+    }
+
+    fn check_new(&mut self, settings: &Settings) -> Result<(), Failure> {
+        self.check_place(&settings.name, &settings.parent)?;
+        if self
+            .all
+            .iter()
+            .any(|it| it.settings.hardware == settings.hardware)
+        {
+            return Err("another virtual machine has that hardware address".into());
         }
         if self.all.len() == GUESTS_MAX {
             self.refused += 1;
-            return Err("too many virtual machines; delete one");
+            return Err("too many virtual machines; delete one".into());
         }
-        self.all.push(guest);
         Ok(())
     }
 
-    /// Two systems on one disk would destroy its contents.
-    fn check_free(&self, volume: VolumeId) -> Result<(), &'static str> {
-        match self.all.iter().any(|it| it.volume == Some(volume)) {
-            true => Err("another virtual machine uses that volume"),
-            false => Ok(()),
+    fn add(&mut self, now: Instant, settings: Settings) -> Result<(), Failure> {
+        self.check_new(&settings)?;
+        self.all.push(Guest::new(settings, now));
+        self.kept.is_changed = true;
+        Ok(())
+    }
+
+    /// The machine is off and has no children.
+    fn remove(&mut self, name: &str) {
+        self.all.retain(|it| it.settings.name != *name);
+        self.zones.rules.remove(name);
+        self.kept.is_changed = true;
+    }
+
+    /// The disk of a machine that is to run; two systems on one would destroy its contents.
+    fn free_disk(&self, around: &Around, settings: &Settings) -> Result<Option<Disk>, Failure> {
+        if settings.volume.is_empty() {
+            return Ok(None);
+        }
+        let disk = Disk::new(volumes::find(around, &settings.volume)?);
+        match self
+            .running()
+            .flat_map(|it| &it.disk)
+            .any(|it| it.volume == disk.volume)
+        {
+            true => Err("another virtual machine uses that volume".into()),
+            false => Ok(Some(disk)),
         }
     }
 
-    fn take_slices(&mut self, now: Instant) {
+    /// Measures a machine that is off, and lets it run under the rules of its zone.
+    fn switch_on(
+        &mut self,
+        around: &mut Around,
+        name: &str,
+        parts: Parts,
+        (by, digest): (Subject, Digest),
+    ) -> Result<&mut Running, Failure> {
+        let (now, guest) = (around.now(), self.get(name)?);
+        guest.check_off()?;
+        let disk = self.free_disk(around, &guest.settings)?;
+        let on = self
+            .all
+            .iter()
+            .filter(|it| it.running().is_some())
+            .chain([guest]);
+        if on
+            .map(|it| HEAP_BYTES + it.settings.memory_bytes / 100)
+            .sum::<usize>()
+            > around.spare_bytes()
+        {
+            return Err(NO_MEMORY.into());
+        }
+        // The event log is short: a guest must not fill it by rebooting.
+        if by != Subject::KERNEL || guest.digest != Some(digest) {
+            let what = format_args!("vm={name} sha256={}", Hex(&digest));
+            around
+                .get_mut::<Security>()
+                .measure_launch(now, by, "vm", what)?;
+        }
+        let mut running = Running::new(around, &guest.settings, parts, disk)?;
+        running.maybe_enforce(around, self.policy_of(name));
+        running.subscription.seen = self.zones.changes;
+        self.kept.is_changed = true;
+        let guest = self.find(name)?;
+        *guest = Guest {
+            body: Body::On(running),
+            digest: Some(digest),
+            ..Guest::new(guest.settings.clone(), now)
+        };
+        Ok(guest.running_mut()?)
+    }
+
+    fn step_machines(&mut self, around: &mut Around) {
+        let mut moved = Vec::new();
         for guest in &mut self.all {
-            let Body::Away(answer) = &guest.body else {
-                continue;
-            };
-            match answer.take() {
-                None => {}
-                Some(Ok(slice)) => guest.on_slice(now, slice),
-                Some(Err(_)) => {
-                    guest.end(now, format_args!("lost; this is an error of RayOS"));
-                }
+            let ended = guest.step(around, &mut self.desk);
+            self.kept.is_changed |= ended.is_some();
+            if ended == Some(Afterwards::Forget) {
+                moved.push(guest.settings.name.clone());
             }
         }
+        moved.iter().for_each(|name| self.remove(name));
     }
 
-    /// Brings requests of disks to their volumes, and the answers back.
-    fn use_volumes(&mut self, around: &mut Around) {
-        if self.all.iter().any(|it| it.volume.is_some()) {
-            let now = around.now();
-            let storage = around.get_mut::<Storage>();
-            self.volumes
-                .exchange(now, &mut self.all, &mut storage.volumes);
-        }
-    }
-
-    /// Brings frames from network cards to the network, and back.
-    fn exchange(&mut self, around: &mut Around) {
-        let now = around.now();
-        let connected = self.all.iter_mut().filter(|it| it.hardware.is_some());
-        let mut connected = connected.peekable();
-        if connected.peek().is_none() {
-            return;
-        }
-        around.with(|network: &mut Network, around| {
-            for guest in connected {
-                guest.exchange(now, network, (&mut around.machine, &mut around.handlers));
-            }
-        });
-    }
-
-    /// Has those run whose time has come.
-    fn start_slices(&mut self, around: &mut Around) {
-        let now = around.now();
-        for guest in &mut self.all {
-            let Some(mut machine) = guest.take_due(now) else {
-                continue;
-            };
-            if !around.jobs.has_room() {
-                guest.put_back(now + CORE_AGAIN, machine);
-                continue;
-            }
-            let answer = around.start_job(Order::usual(SLICE), move || {
-                let begun = machine.processor.time().now;
-                let turn = machine.run();
-                let took = machine.processor.time().now.since(begun);
-                Slice {
-                    machine,
-                    turn,
-                    took,
-                }
-            });
-            guest.body = answer.map_or(Body::Gone, Body::Away);
-        }
+    /// The processor that has waited longest, if there is room for its job: since when, its index, and its machine's.
+    fn next_slice(&self, around: &Around) -> Option<((Instant, usize), usize)> {
+        let due = self
+            .all
+            .iter()
+            .enumerate()
+            .filter_map(|(index, it)| Some((it.running()?.next_due()?, index)));
+        due.min().filter(|_| {
+            around.jobs.has_room()
+                && self.running().map(Running::jobs).sum::<usize>() < PROCESSOR_JOBS_MAX
+        })
     }
 }
 
 impl Subsystem for Guests {
     fn step(&mut self, around: &mut Around) {
-        if self.all.is_empty() {
-            return;
-        }
-        self.take_slices(around.now());
-        self.exchange(around);
-        self.use_volumes(around);
-        self.start_slices(around);
-        for guest in self.all.iter_mut().filter(|it| it.is_news) {
-            guest.is_news = false;
-            if let Some(hardware) = guest.hardware.take() {
-                around.get_mut::<Network>().detach_station(hardware);
+        self.waiting.drain(..).for_each(|(_, reply)| reply.send(()));
+        self.desk.step(around);
+        self.step_streams(around);
+        if !self.all.is_empty() {
+            self.step_launch(around);
+            self.broadcast(around);
+            self.step_machines(around);
+            while let Some(((due, processor), index)) = self.next_slice(around)
+                && due <= around.now()
+                && let Ok(running) = self.all[index].running_mut()
+            {
+                running.start_slice(around, processor);
             }
-            let level = match guest.ending.as_str() {
-                "powered off" | "killed" => Level::Info,
-                _ => Level::Warn,
-            };
-            let (name, why) = (&guest.settings.name, &guest.ending);
-            around.note(level, "vm", format_args!("{name}: {why}"));
         }
+        self.screen.step(around, &mut self.all);
+        self.keep(around);
     }
 
-    fn next_deadline(&self, _: &Around) -> Option<Instant> {
-        self.all.iter().filter_map(Guest::next_deadline).min()
+    fn next_deadline(&self, around: &Around) -> Option<Instant> {
+        let is_due = self.desk.has_asked
+            || self.is_broadcast_due()
+            || self.next_launch().is_some_and(|(_, it)| it.is_new);
+        let own = [
+            is_due.then_some(Instant::ZERO),
+            self.next_slice(around).map(|((due, _), _)| due),
+            self.screen.due,
+            self.kept.next_deadline(),
+        ];
+        let machines = self.running().map(|it| it.next_deadline(around.get()));
+        machines
+            .chain(own)
+            .flatten()
+            .chain(self.waiting.iter().map(|(at, _)| *at))
+            .min()
+    }
+
+    fn is_settled(&self, around: &Around) -> bool {
+        self.kept.is_safe(around)
     }
 
     fn visit_usages(&self, _: &Around, visit: &mut dyn FnMut(&Usage)) {
         visit(&usage!(GUESTS_MAX, used: self.all.len(), refused: self.refused));
+        self.zones.visit_usages(visit);
     }
 
     fn visit_measurements(&self, _: &Around, visit: &mut Visit<'_>) {
-        for guest in &self.all {
-            let labels = [("vm", guest.settings.name.as_str())];
-            hand_out(
-                &labels,
-                visit,
-                &[
-                    (
-                        "vm_busy",
-                        "Processor time of a virtual machine.",
-                        Value::Spent(guest.busy),
-                    ),
-                    (
-                        "vm_exits",
-                        "Times that a virtual machine has stopped to have something done.",
-                        Value::Count(guest.exits),
-                    ),
-                ],
-            );
+        for Guest {
+            settings,
+            statistics,
+            ..
+        } in &self.all
+        {
+            let measured = [
+                (
+                    "vm_busy",
+                    "Processor time of a virtual machine.",
+                    Value::Spent(statistics.busy),
+                ),
+                (
+                    "vm_exits",
+                    "Times that a virtual machine has stopped to have something done.",
+                    Value::Count(statistics.exits.iter().sum()),
+                ),
+            ];
+            hand_out(&[("vm", settings.name.as_str())], visit, &measured);
         }
     }
 }

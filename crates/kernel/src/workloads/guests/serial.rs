@@ -1,15 +1,14 @@
 //! The guest's serial port, as a 16550 has it.
 
-use crate::base::fixed::Queue;
+use alloc::collections::VecDeque;
 use alloc::vec::Vec;
+use serde::{Deserialize, Serialize};
 
 /// The first of its eight ports, and its interrupt: those of COM1.
 pub const FIRST_PORT: u16 = 0x3f8;
 pub const PORTS: u16 = 8;
 pub const PIN: usize = 4;
 
-/// Keys that wait for the guest.
-const INPUT_BYTES: usize = 4096;
 /// Text of one slice; a guest writes some hundred bytes in that time.
 const OUTPUT_BYTES_MAX: usize = 64 << 10;
 
@@ -18,9 +17,9 @@ const ON_ROOM: u8 = 1 << 1;
 const LOOPS_BACK: u8 = 1 << 4;
 const SHOWS_DIVISOR: u8 = 1 << 7;
 
-#[derive(Default)]
+#[derive(Default, Serialize, Deserialize)]
 pub struct Serial {
-    pub input: Queue<u8, INPUT_BYTES>,
+    pub input: VecDeque<u8>,
     pub output: Vec<u8>,
     /// On what it interrupts.
     enabled: u8,
@@ -44,7 +43,7 @@ impl Serial {
     fn look(&mut self, register: u16) -> u8 {
         match register {
             0 | 1 if self.line & SHOWS_DIVISOR != 0 => self.divisor[usize::from(register)],
-            0 => self.input.pop().unwrap_or(0),
+            0 => self.input.pop_front().unwrap_or(0),
             1 => self.enabled,
             2 => self.identify(),
             3 => self.line,
@@ -120,11 +119,11 @@ mod tests {
         assert!(serial.interrupts() && !serial.interrupts());
         assert_eq!((serial.read(2), serial.read(2)), (2, 1));
         assert!(!serial.interrupts());
-        assert!(serial.input.push(b'a').is_ok());
+        serial.input.push_back(b'a');
         assert!(serial.interrupts());
         assert_eq!((serial.read(5), serial.read(2)), (0x61, 4));
         assert_eq!((serial.read(0), serial.read(5)), (b'a', 0x60));
-        assert!(serial.input.push(b'c').is_ok());
+        serial.input.push_back(b'c');
         assert!(serial.interrupts(), "it has asked anew meanwhile");
         serial.read(0);
         serial.write(0, b'b');

@@ -1,19 +1,28 @@
 //! What a virtual machine is to be like: `mem=128M kernel=vmlinuz`.
 
+use super::devices::Kind;
+use super::devices::gpu::SIDE_MAX;
 use super::linux::COMMAND_LINE_MAX;
+use crate::base::digest::{Hex, parse_hex};
 use crate::base::quantity::Quantity;
 use crate::base::unit::Unit;
+use crate::memory::guest::{BYTES_MAX, PAGE_BYTES};
 use crate::subsystem::{Failure, shown};
 use crate::workloads::name::{self, NAME_BYTES_MAX, Name};
+use alloc::format;
 use alloc::string::String;
+use alloc::vec::Vec;
 
 const MEMORY_USUAL: usize = 128 << 20;
-const MEMORY_LEAST: usize = 32 << 20;
-/// Above that are devices.
-const MEMORY_MOST: usize = 3 << 30;
+const MEMORY_LEAST: usize = 8 << 20;
+/// One bit each in the destination of an I/O APIC.
+const PROCESSORS_MAX: usize = 8;
 const COMMAND_LINE_USUAL: &str = "console=ttyS0";
 
-pub const OPTIONS: [&str; 6] = ["kernel=", "initrd=", "mem=", "disk=", "net=", "cmdline="];
+pub const OPTIONS: [&str; 11] = [
+    "kernel=", "initrd=", "mem=", "cpus=", "disk=", "net=", "mac=", "display=", "zone=", "parent=",
+    "cmdline=",
+];
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Settings {
@@ -27,31 +36,55 @@ pub struct Settings {
     /// The network port that it shares; empty if it has no network.
     pub port: String,
     pub command_line: String,
+    pub processors: usize,
+    pub hardware: Option<[u8; 6]>,
+    pub display: Option<(u16, u16)>,
+    /// The zone or machine whose rules it inherits; empty if there is none.
+    pub parent: String,
+    /// The options from which `parse` makes the same settings.
+    pub words: Vec<String>,
+}
+
+pub fn parse_name(word: &str) -> Result<Name, Failure> {
+    name::parse(word).ok_or_else(|| {
+        Failure::malformed(format_args!(
+            "invalid name \"{}\"; use at most {NAME_BYTES_MAX} letters, digits, - or _",
+            shown(word)
+        ))
+    })
+}
+
+/// A number without a unit is MiB.
+pub fn parse_size(word: &str) -> Option<usize> {
+    let unit = if word.bytes().all(|byte| byte.is_ascii_digit()) {
+        1 << 20
+    } else {
+        1
+    };
+    usize::try_from(Quantity::parse(word, Unit::Bytes)?.whole()?)
+        .ok()?
+        .checked_mul(unit)
 }
 
 impl Settings {
-    pub fn parse(name: &str, words: &[&str]) -> Result<Self, Failure> {
-        let name = name::parse(name).ok_or_else(|| {
-            Failure::malformed(format_args!(
-                "invalid name \"{}\"; use at most {NAME_BYTES_MAX} letters, digits, - or _",
-                shown(name)
-            ))
-        })?;
+    pub fn parse(name: &str, words: &[impl AsRef<str>]) -> Result<Self, Failure> {
         let mut settings = Self {
-            name,
+            name: parse_name(name)?,
             kernel: String::new(),
             ram_disk: String::new(),
             volume: String::new(),
             memory_bytes: MEMORY_USUAL,
             port: String::new(),
             command_line: COMMAND_LINE_USUAL.into(),
+            processors: 1,
+            hardware: None,
+            display: None,
+            parent: String::new(),
+            words: Vec::new(),
         };
-        for word in words {
+        for word in words.iter().map(AsRef::as_ref) {
             settings.set(word).ok_or_else(|| {
-                Failure::malformed(format_args!(
-                    "invalid \"{}\"; expected kernel=FILE, initrd=FILE, mem=SIZE such as 128M (32M to 3G), disk=VOLUME, net=PORT such as eth0, or 'cmdline=WORDS'",
-                    shown(word)
-                ))
+                Failure::malformed(format_args!("invalid \"{}\"; see help vm", shown(word)))
             })?;
         }
         if settings.kernel.is_empty() {
@@ -62,7 +95,22 @@ impl Settings {
         Ok(settings)
     }
 
-    fn set(&mut self, word: &str) -> Option<()> {
+    pub fn devices(&self) -> Vec<Kind> {
+        let has = |kind: &Kind| match kind {
+            Kind::Network => !self.port.is_empty(),
+            Kind::Disk => !self.volume.is_empty(),
+            Kind::Gpu | Kind::Keyboard => self.display.is_some(),
+            Kind::Console | Kind::Entropy | Kind::Balloon => true,
+        };
+        Kind::ALL.into_iter().filter(has).collect()
+    }
+
+    /// Gives it a locally administered address.
+    pub fn choose_hardware(&mut self, random: [u8; 4]) {
+        self.set(&format!("mac=5259{}", Hex(&random)));
+    }
+
+    pub fn set(&mut self, word: &str) -> Option<()> {
         let (key, value) = word
             .split_once('=')
             .filter(|(_, value)| !value.is_empty())?;
@@ -72,19 +120,38 @@ impl Settings {
             "disk" => self.volume = value.into(),
             "net" => self.port = value.into(),
             "cmdline" if value.len() <= COMMAND_LINE_MAX => self.command_line = value.into(),
-            "mem" => {
-                let bytes = Quantity::parse(value, Unit::Bytes)?.whole()?;
-                let bytes = usize::try_from(bytes).ok()?;
-                // Whoever gives no unit means what people mean who start machines.
-                let bytes = match value.bytes().all(|byte| byte.is_ascii_digit()) {
-                    true => bytes.checked_mul(1 << 20)?,
-                    false => bytes,
+            "cpus" => {
+                self.processors = value
+                    .parse()
+                    .ok()
+                    .filter(|it| (1..=PROCESSORS_MAX).contains(it))?
+            }
+            "parent" => self.parent = value.into(),
+            "zone" => return self.set(&format!("parent={value}")),
+            "mac" => {
+                let address: [u8; 6] = parse_hex(&value.replace(':', ""), &mut [0; 6])?
+                    .try_into()
+                    .ok()?;
+                self.hardware = Some((address[0] & 1 == 0).then_some(address)?);
+            }
+            "display" => {
+                let side = |word: &str| {
+                    word.parse()
+                        .ok()
+                        .filter(|it| (64..=SIDE_MAX as u16).contains(it))
                 };
-                self.memory_bytes =
-                    Some(bytes).filter(|it| (MEMORY_LEAST..=MEMORY_MOST).contains(it))?;
+                let (width, height) = value.split_once('x')?;
+                self.display = Some((side(width)?, side(height)?));
+            }
+            "mem" => {
+                let bytes = parse_size(value)?;
+                self.memory_bytes = Some(bytes / PAGE_BYTES * PAGE_BYTES)
+                    .filter(|it| (MEMORY_LEAST..=BYTES_MAX).contains(it))?;
             }
             _ => return None,
         }
+        self.words.retain(|it| !it.starts_with(&word[..=key.len()]));
+        self.words.push(word.into());
         Some(())
     }
 }
@@ -118,6 +185,9 @@ mod tests {
             "kernel=",
             "disk",
             "speed=9",
+            "cpus=0",
+            "mac=01:00:00:00:00:01",
+            "display=9999x64",
             "mem=99999999999999999",
         ] {
             assert!(
@@ -125,7 +195,7 @@ mod tests {
                 "{word}"
             );
         }
-        assert!(Settings::parse("web", &[]).is_err());
+        assert!(Settings::parse("web", &["mem=64"]).is_err());
         assert!(Settings::parse("a b", &["kernel=k"]).is_err());
     }
 }

@@ -1,109 +1,194 @@
-//! Brings requests of guests' disks to volumes, and answers back.
+//! Reads and writes volumes for machines: their disks and their snapshots.
 //!
-//! Limits: `BUFFERS` requests with data at a time; the others wait at their disks.
+//! Limits: `BUFFERS` requests at a time; the others wait where they are.
 
-use super::guest::{Body, Guest};
 use crate::base::buffer::Buffer;
-use crate::base::time::Instant;
 use crate::limits::VOLUME_REQUEST_BLOCKS_MAX;
+use crate::storage::Storage;
 use crate::storage::io::Priority;
 use crate::storage::volumes::{
-    Asker, BLOCK_BYTES, VolumeDone, VolumeError, VolumeId, VolumeOperation, VolumeRequest, Volumes,
+    Asker, BLOCK_BYTES, Change, ChangeId, VolumeDone, VolumeError, VolumeId, VolumeOperation,
+    VolumeRequest,
 };
+use crate::subsystem::{Answer, Around, Failure, Reply, question};
+use alloc::collections::BTreeMap;
+use alloc::rc::Rc;
 use alloc::vec::Vec;
+use core::cell::RefCell;
 
-const BUFFERS: usize = 16;
+const BUFFERS: usize = 32;
+/// The most that one request moves.
+pub const CHUNK_BLOCKS: u64 = VOLUME_REQUEST_BLOCKS_MAX as u64;
+pub const CHUNK_BYTES: usize = VOLUME_REQUEST_BLOCKS_MAX * BLOCK_BYTES;
+pub const WRITE: VolumeOperation = VolumeOperation::Write { is_synced: false };
 
-/// Memory that disks reach.
+#[derive(Clone, Copy)]
+pub struct Transfer {
+    pub volume: VolumeId,
+    pub operation: VolumeOperation,
+    pub block: u64,
+    pub blocks: u64,
+}
+
+impl Transfer {
+    pub const fn flush(volume: VolumeId) -> Self {
+        Self {
+            volume,
+            operation: VolumeOperation::Flush,
+            block: 0,
+            blocks: 0,
+        }
+    }
+
+    /// The last chunk of a volume may be short.
+    pub fn chunk((volume, size): (VolumeId, u64), operation: VolumeOperation, number: u64) -> Self {
+        let block = number.saturating_mul(CHUNK_BLOCKS);
+        Self {
+            volume,
+            operation,
+            block,
+            blocks: size.saturating_sub(block).min(CHUNK_BLOCKS),
+        }
+    }
+}
+
+pub type Transferred = Result<Chunk, VolumeError>;
+
+/// The data of a request; its buffer goes back when it is dropped.
+pub struct Chunk {
+    request: VolumeRequest,
+    free: Rc<RefCell<Vec<Buffer>>>,
+}
+
+impl Chunk {
+    pub fn bytes(&self) -> &[u8] {
+        self.request.data.as_ref().map_or(&[], |it| {
+            &it.bytes()[..self.request.blocks as usize * BLOCK_BYTES]
+        })
+    }
+}
+
+impl Drop for Chunk {
+    fn drop(&mut self) {
+        self.free.borrow_mut().extend(self.request.data.take());
+    }
+}
+
 #[derive(Default)]
 pub struct Desk {
-    buffers: Vec<Buffer>,
-    has_memory: bool,
+    free: Rc<RefCell<Vec<Buffer>>>,
+    /// Buffers are taken when they are first needed, and kept.
+    buffers: usize,
+    replies: BTreeMap<u64, Reply<Transferred>>,
+    changes: Vec<(ChangeId, Reply<Result<(), VolumeError>>)>,
+    next_number: u64,
+    /// The volumes need a tick to see what was asked.
+    pub has_asked: bool,
 }
 
 impl Desk {
-    /// Takes memory with the first disk.
-    pub fn open(&mut self, mut take: impl FnMut(usize) -> Option<Buffer>) {
-        if !core::mem::replace(&mut self.has_memory, true) {
-            let buffers = (0..BUFFERS).map_while(|_| take(VOLUME_REQUEST_BLOCKS_MAX * BLOCK_BYTES));
-            self.buffers = buffers.collect();
+    pub fn has_room(&mut self, around: &mut Around) -> bool {
+        let mut free = self.free.borrow_mut();
+        if free.is_empty() && self.buffers < BUFFERS {
+            free.extend(around.machine.take_buffer(CHUNK_BYTES));
+            self.buffers += free.len();
         }
+        !free.is_empty() && around.get::<Storage>().volumes.space() > 0
+    }
+
+    /// `fill` provides the data of a write. Without room, the answer is an error.
+    pub fn ask(
+        &mut self,
+        around: &mut Around,
+        transfer: Transfer,
+        fill: impl FnOnce(&mut [u8]),
+    ) -> Answer<Transferred> {
+        let Transfer {
+            volume,
+            operation,
+            block,
+            blocks,
+        } = transfer;
+        let mut data = self.free.borrow_mut().pop_if(|_| blocks > 0);
+        if let Some(buffer) = data.as_mut().filter(|_| operation == WRITE) {
+            fill(&mut buffer.bytes_mut()[..blocks as usize * BLOCK_BYTES]);
+        }
+        let ((reply, answer), number) = (question(), self.next_number);
+        (self.next_number, self.has_asked) = (number + 1, true);
+        self.replies.insert(number, reply);
+        let request = VolumeRequest {
+            volume,
+            asker: Asker::Kernel,
+            number,
+            operation,
+            block,
+            blocks,
+            data,
+            priority: Priority::USUAL,
+        };
+        if let Err((error, request)) = around.get_mut::<Storage>().volumes.submit(request) {
+            self.on_done(VolumeDone {
+                request,
+                result: Err(error),
+            });
+        }
+        answer
+    }
+
+    /// The answer comes when the change is durable.
+    pub fn change(
+        &mut self,
+        around: &mut Around,
+        change: Change,
+    ) -> Answer<Result<(), VolumeError>> {
+        let (reply, answer) = question();
+        match around.get_mut::<Storage>().volumes.change(change) {
+            Ok(id) => self.changes.push((id, reply)),
+            Err(error) => reply.send(Err(error)),
+        }
+        self.has_asked = true;
+        answer
     }
 
     /// Nobody else of the kernel asks volumes in this way.
-    pub fn exchange(&mut self, now: Instant, guests: &mut [Guest], volumes: &mut Volumes) {
+    pub fn step(&mut self, around: &mut Around) {
+        self.has_asked = false;
+        if self.replies.is_empty() && self.changes.is_empty() {
+            return;
+        }
+        let volumes = &mut around.get_mut::<Storage>().volumes;
         while let Some(done) = volumes.next_done() {
-            self.on_done(done, guests);
+            self.on_done(done);
         }
-        for guest in guests {
-            let Some(volume) = guest.volume else {
-                continue;
-            };
-            let Body::Here(machine) = &mut guest.body else {
-                continue;
-            };
-            let Some(disk) = &mut machine.devices.disk else {
-                continue;
-            };
-            if !guest.answers.is_empty() {
-                disk.answers.append(&mut guest.answers);
-                guest.due = Some(now);
-            }
-            while let Some(asked) = disk.asked.front() {
-                let mut data = None;
-                if asked.operation != VolumeOperation::Flush {
-                    let Some(mut buffer) = self.buffers.pop() else {
-                        return;
-                    };
-                    buffer.bytes_mut()[..asked.data.len()].copy_from_slice(&asked.data);
-                    data = Some(buffer);
-                }
-                let number = asked.number;
-                let submitted = volumes.submit(VolumeRequest {
-                    volume,
-                    asker: Asker::Kernel,
-                    number: u64::from(guest.number) << 32 | u64::from(number),
-                    operation: asked.operation,
-                    block: asked.block,
-                    blocks: asked.blocks,
-                    data,
-                    priority: Priority::USUAL,
-                });
-                if let Err((error, refused)) = submitted {
-                    self.buffers.extend(refused.data);
-                    if matches!(error, VolumeError::Busy) {
-                        return;
-                    }
-                    disk.answers.push((number, None));
-                    guest.due = Some(now);
-                }
-                disk.asked.pop_front();
-            }
-        }
+        self.changes.retain(|(id, reply)| {
+            volumes
+                .maybe_changed(*id)
+                .map(|result| reply.offer(result))
+                .is_none()
+        });
     }
 
-    fn on_done(&mut self, done: VolumeDone, guests: &mut [Guest]) {
-        let VolumeDone { request, result } = done;
-        let (guest, number) = ((request.number >> 32) as u32, request.number as u32);
-        let read = match (request.operation, &request.data) {
-            (VolumeOperation::Read, Some(buffer)) => {
-                let length = request.blocks as usize * BLOCK_BYTES;
-                buffer.bytes()[..length].to_vec()
-            }
-            _ => Vec::new(),
+    fn on_done(&mut self, VolumeDone { request, result }: VolumeDone) {
+        let chunk = Chunk {
+            request,
+            free: self.free.clone(),
         };
-        self.buffers.extend(request.data);
-        // One that has ended meanwhile misses nothing.
-        if let Some(guest) = guests.iter_mut().find(|it| it.number == guest) {
-            guest.answers.push((number, result.ok().map(|()| read)));
+        if let Some(reply) = self.replies.remove(&chunk.request.number) {
+            reply.send(result.map(|()| chunk));
         }
     }
 }
 
-/// Which volume a guest gets, and how many blocks it has.
-pub fn find(volumes: &Volumes, name: &str) -> Result<(VolumeId, u64), &'static str> {
-    const UNKNOWN: &str = "there is no such volume; see storage status, and create one with storage create NAME block SIZE";
-    let volume = volumes.volume_named(name).map_err(|_| UNKNOWN)?;
-    let blocks = volumes.blocks_of(volume).ok_or(UNKNOWN)?;
-    Ok((volume, blocks))
+/// The volume of that name, and how many blocks it has.
+pub fn find(around: &Around, name: &str) -> Result<(VolumeId, u64), Failure> {
+    let volumes = &around.get::<Storage>().volumes;
+    let found = volumes
+        .volume_named(name)
+        .ok()
+        .and_then(|volume| Some((volume, volumes.blocks_of(volume)?)));
+    found.ok_or_else(|| {
+        Failure::new(format_args!(
+            "there is no volume {name}; see storage volumes"
+        ))
+    })
 }

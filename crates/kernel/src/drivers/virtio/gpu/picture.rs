@@ -19,11 +19,11 @@ pub struct Picture {
     size: Size,
     resource: u32,
     address: u64,
-    painter: Painter<PictureMemory>,
+    pub painter: Painter<PictureMemory>,
     panel: Panel,
 }
 
-struct PictureMemory(Buffer);
+pub struct PictureMemory(Buffer);
 
 impl AsMut<[u8]> for PictureMemory {
     fn as_mut(&mut self) -> &mut [u8] {
@@ -135,6 +135,12 @@ impl Picture {
 
     pub fn take_dirty(&mut self) -> Dirty {
         self.painter.take_dirty()
+    }
+
+    /// Has panel and text painted anew.
+    pub fn start_over(&mut self, text: &mut TextConsole) {
+        self.painter.start_over(text.terminal_mut());
+        self.panel = Panel::new(&mut self.painter);
     }
 
     pub fn show_panel(&mut self, items: &PanelItems) {

@@ -1,0 +1,249 @@
+//! The start, and all that needs unsafe code.
+//!
+//! Memory: program from 2 MiB, stack below 3 MiB, heap up to `ARENA`. Rust owns nothing from there on.
+
+use alloc::alloc::{Layout, alloc_zeroed, dealloc};
+use core::arch::{asm, global_asm};
+use core::ffi::CStr;
+use core::ptr::NonNull;
+use linked_list_allocator::LockedHeap;
+use safe_mmio::MmioOps;
+use virtio_drivers::transport::mmio::MmioTransport;
+use virtio_drivers::{BufferDirection, Hal, PAGE_SIZE, PhysAddr};
+
+const HEAP_START: usize = 3 << 20;
+pub const ARENA: u64 = 7 << 20;
+const CLOCK: u64 = ARENA + (1 << 19);
+const IO_APIC: u64 = 0xfec0_0000;
+const VECTOR: u32 = 0x30;
+const SERIAL: u16 = 0x3f8;
+
+#[global_allocator]
+static HEAP: LockedHeap = LockedHeap::empty();
+
+global_asm!(
+    r#"
+    .section .header, "ax"
+    .org 0x1f1
+    .byte 1                         # sectors before the program
+    .org 0x202
+    .ascii "HdrS"
+    .short 0x20c
+    .org 0x236
+    .byte 1                         # 64 bits
+    .org 0x258
+    .quad 0x200000                  # where it runs
+    .long 0x600000                  # what it needs from there on
+    .org 0x600
+    .global start
+start:
+    mov rsp, {stack}
+    mov rdi, rsi
+    jmp {begin}
+    .global on_interrupt, on_step
+on_interrupt:
+    push rax; push rcx; push rdx
+    mov ecx, 0x80b; xor eax, eax; xor edx, edx
+    wrmsr
+    pop rdx; pop rcx; pop rax
+    iretq
+on_step:
+    inc rax
+    iretq
+    "#,
+    stack = const HEAP_START - 8,
+    begin = sym begin,
+);
+
+unsafe extern "C" {
+    fn on_interrupt();
+    fn on_step();
+}
+
+#[repr(C, packed)]
+struct TablePointer(u16, u64);
+
+extern "C" fn begin(parameters: *const u8) -> ! {
+    // SAFETY: this runs once, with the boot protocol's parameters and page tables; the new tables are never freed.
+    let (line, memory_bytes) = unsafe {
+        HEAP.lock()
+            .init(HEAP_START as *mut u8, ARENA as usize - HEAP_START);
+        let top: *const u64;
+        let devices = Direct::dma_alloc(1, BufferDirection::Both).0;
+        (0..512).for_each(|page| {
+            *(devices as *mut u64).add(page) = 3 << 30 | (page as u64) << 21 | 0x83
+        });
+        asm!("mov {}, cr3", out(reg) top);
+        ((*top & !0xfff) as *mut u64)
+            .add(3)
+            .write_volatile(devices | 3);
+        let segments = alloc::vec![0_u64, 0, 0x00af_9b00_0000_ffff, 0x00cf_9300_0000_ffff].leak();
+        let gates = alloc::vec![0_u128; 256].leak();
+        for (vector, handler) in [
+            (1, on_step as *const ()),
+            (VECTOR, on_interrupt as *const ()),
+        ] {
+            let at = handler as u128;
+            gates[vector as usize] = at >> 16 << 48 | 0x8e00_0010_0000 | at & 0xffff;
+        }
+        asm!("lgdt [{}]", in(reg) &TablePointer(31, segments.as_ptr() as u64));
+        asm!("lidt [{}]", in(reg) &TablePointer(4095, gates.as_ptr() as u64));
+        let number = |at: usize| parameters.add(at).cast::<u32>().read() as usize;
+        // The third range of memory is all above 1 MiB.
+        (
+            CStr::from_ptr(number(0x228) as _),
+            number(0x300) + (1 << 20),
+        )
+    };
+    write_register(0x4b56_4d01, CLOCK | 1);
+    write_register(0x832, 2 << 17 | u64::from(VECTOR));
+    for pin in 4..12 {
+        poke(IO_APIC, 0x10 + 2 * pin);
+        poke(IO_APIC + 0x10, VECTOR);
+    }
+    write_port(SERIAL + 1, 1);
+    crate::main(line.to_str().unwrap_or_default(), memory_bytes)
+}
+
+fn write_register(register: u32, value: u64) {
+    // SAFETY: this file writes only those of clock and timer.
+    unsafe {
+        asm!("wrmsr", in("ecx") register, in("eax") value as u32, in("edx") (value >> 32) as u32)
+    };
+}
+
+fn write_port(port: u16, value: u8) {
+    // SAFETY: no port of the machine writes to memory.
+    unsafe { asm!("out dx, al", in("dx") port, in("al") value) };
+}
+
+fn read_port(port: u16) -> u8 {
+    let value;
+    // SAFETY: no port of the machine writes to memory.
+    unsafe { asm!("in al, dx", in("dx") port, out("al") value) };
+    value
+}
+
+pub fn print(text: &str) {
+    text.bytes().for_each(|byte| write_port(SERIAL, byte));
+}
+
+pub fn typed() -> Option<u8> {
+    (read_port(SERIAL + 5) & 1 != 0).then(|| read_port(SERIAL))
+}
+
+pub fn power_off() -> ! {
+    loop {
+        write_port(0x600, 0x34);
+    }
+}
+
+pub fn peek(address: u64) -> u32 {
+    assert!(address >= ARENA);
+    // SAFETY: Rust owns nothing there.
+    unsafe { Direct::read_u32(address as _) }
+}
+
+pub fn poke(address: u64, value: u32) {
+    assert!(address >= ARENA);
+    // SAFETY: Rust owns nothing there.
+    unsafe { Direct::write_u32(address as _, value) };
+}
+
+/// Microseconds for 2^32 ticks, by kvm-clock.
+fn scale() -> u128 {
+    (u128::from(peek(CLOCK + 24)) << (peek(CLOCK + 28) & 0xff)) / 1000
+}
+
+pub fn now_us() -> u64 {
+    // SAFETY: it only reads the counter.
+    ((u128::from(unsafe { core::arch::x86_64::_rdtsc() }) * scale()) >> 32) as u64
+}
+
+/// Waits for an interrupt, at most until then.
+pub fn sleep(until_us: Option<u64>) {
+    write_register(
+        0x6e0,
+        until_us.map_or(0, |us| ((u128::from(us + 1) << 32) / scale()) as u64),
+    );
+    // SAFETY: the handler keeps all registers.
+    unsafe { asm!("sti", "hlt", "cli") };
+}
+
+/// Counts the debug traps of three instructions.
+pub fn single_step() -> u64 {
+    let mut count = 0;
+    // SAFETY: the handler changes only RAX, and the flags are restored.
+    unsafe {
+        asm!("pushfq", "pushfq", "or qword ptr [rsp], 0x100", "popfq", "nop", "nop", "popfq", inout("rax") count)
+    };
+    count
+}
+
+pub fn triple_fault() -> ! {
+    // SAFETY: there is no handler for this fault or those that follow, so the machine ends.
+    unsafe { asm!("ud2", options(noreturn)) }
+}
+
+pub const fn registers(slot: usize) -> u64 {
+    0xfeb0_0000 + 0x200 * slot as u64
+}
+
+pub fn transport(slot: usize) -> Option<MmioTransport<'static>> {
+    // SAFETY: the machine has a device's registers there, which are reached only by single moves.
+    unsafe { MmioTransport::new(NonNull::new(registers(slot) as _)?, 0x200).ok() }
+}
+
+/// Addresses are physical ones.
+pub struct Direct;
+
+fn layout(pages: usize) -> Layout {
+    Layout::from_size_align(pages * PAGE_SIZE, PAGE_SIZE).expect("a size that fits")
+}
+
+// SAFETY: pages come zeroed and aligned from the heap, and devices reach all memory at the same addresses.
+unsafe impl Hal for Direct {
+    fn dma_alloc(pages: usize, _: BufferDirection) -> (PhysAddr, NonNull<u8>) {
+        // SAFETY: drivers ask for at least a page.
+        let start = unsafe { alloc_zeroed(layout(pages)) };
+        (start as _, NonNull::new(start).expect("room in the heap"))
+    }
+
+    unsafe fn dma_dealloc(_: PhysAddr, start: NonNull<u8>, pages: usize) -> i32 {
+        // SAFETY: it came from `dma_alloc`.
+        unsafe { dealloc(start.as_ptr(), layout(pages)) };
+        0
+    }
+
+    unsafe fn mmio_phys_to_virt(address: PhysAddr, _: usize) -> NonNull<u8> {
+        NonNull::new(address as _).expect("an address")
+    }
+
+    unsafe fn share(buffer: NonNull<[u8]>, _: BufferDirection) -> PhysAddr {
+        buffer.cast::<u8>().as_ptr() as _
+    }
+
+    unsafe fn unshare(_: PhysAddr, _: NonNull<[u8]>, _: BufferDirection) {}
+}
+
+/// The monitor understands only plain moves, and the compiler would fold an inlined read into a comparison.
+macro_rules! plain_moves {
+    ($( $read:ident $write:ident $word:ty; )+) => {
+        impl MmioOps for Direct {$(
+            #[inline(never)]
+            unsafe fn $read(from: *const $word) -> $word {
+                // SAFETY: the caller vouches for the address.
+                unsafe { from.read_volatile() }
+            }
+
+            #[inline(never)]
+            unsafe fn $write(to: *mut $word, value: $word) {
+                // SAFETY: the caller vouches for the address.
+                unsafe { to.write_volatile(value) }
+            }
+        )+}
+    };
+}
+
+plain_moves! { read_u8 write_u8 u8; read_u16 write_u16 u16; read_u32 write_u32 u32; read_u64 write_u64 u64; }
+safe_mmio::set_mmio_ops!(Direct);

@@ -1,0 +1,112 @@
+//! A small system for virtual machines: it uses each device and reports.
+//!
+//! It answers pings and HTTP, and takes commands on the serial line; see `docs/virtual-machines.md`.
+
+#![no_std]
+#![no_main]
+
+extern crate alloc;
+
+macro_rules! say {
+    ($( $word:tt )+) => { $crate::arch::print(&(alloc::format!($( $word )+) + "\r\n")) };
+}
+
+mod arch;
+mod devices;
+mod hostile;
+mod network;
+
+use alloc::string::String;
+use core::hint::black_box;
+use devices::Devices;
+
+fn main(command_line: &str, memory_bytes: usize) -> ! {
+    let subnet = command_line
+        .split(' ')
+        .find_map(|word| word.strip_prefix("subnet=")?.parse().ok());
+    let (mut devices, mut line) = (Devices::new(subnet, memory_bytes), String::new());
+    say!("guest program runs");
+    loop {
+        while let Some(key) = arch::typed() {
+            if key != b'\r' {
+                line.push(key.into());
+                continue;
+            }
+            let (command, number) = line.split_once(' ').unwrap_or((&line, ""));
+            let number = number.parse().unwrap_or(0);
+            let result = if command == "hostile" {
+                drop(devices);
+                hostile::attack(number, memory_bytes as u64);
+                say!("");
+                devices = Devices::new(subnet, memory_bytes);
+                Ok("survived".into())
+            } else {
+                execute(&mut devices, command, number)
+            };
+            say!(
+                "{line}: {}.",
+                result.unwrap_or_else(|error| alloc::format!("{error:?}"))
+            );
+            line.clear();
+        }
+        arch::sleep(devices.serve());
+    }
+}
+
+fn execute(devices: &mut Devices, command: &str, number: u64) -> virtio_drivers::Result<String> {
+    Ok(match command {
+        "write" => devices.write(0, number).map(|()| "written")?.into(),
+        "read" => alloc::format!("{}", devices.read(number)?),
+        "fill" => alloc::format!(
+            "{} chunks",
+            (0..)
+                .take_while(|chunk| devices.write(*chunk, 1).is_ok())
+                .count()
+        ),
+        "random" => alloc::format!("{:x}", devices.random()?),
+        "draw" => devices.draw(number as u32).map(|()| "drawn")?.into(),
+        "ask" => devices.ask()?,
+        "step" => alloc::format!("{} traps", arch::single_step()),
+        "work" => {
+            let sums = repeat(number, || (0..1000).map(black_box).sum::<u64>() > 0);
+            let reads = repeat(number, || devices.read(1).is_ok());
+            alloc::format!(
+                "{sums} {reads} {}",
+                repeat(number, || devices.send().is_ok())
+            )
+        }
+        "greedy" => loop {
+            let _ = (
+                devices.write(0, 1),
+                devices.write(1, 1),
+                devices.write(9, 1),
+                devices.read(0),
+                devices.read(0),
+                devices.draw(0),
+            );
+            devices.serve();
+            (0..200).try_for_each(|_| devices.send())?;
+        },
+        "spin" => loop {
+            black_box(());
+        },
+        "fault" => arch::triple_fault(),
+        "exit" => arch::power_off(),
+        _ => "unknown command".into(),
+    })
+}
+
+/// How often it succeeds in so many milliseconds.
+fn repeat(ms: u64, mut work: impl FnMut() -> bool) -> usize {
+    let end = arch::now_us() + 1000 * ms;
+    (0_u64..)
+        .take_while(|_| arch::now_us() < end)
+        .filter(|_| work())
+        .count()
+}
+
+#[panic_handler]
+fn on_panic(info: &core::panic::PanicInfo<'_>) -> ! {
+    say!("\r\n{info}");
+    arch::power_off()
+}

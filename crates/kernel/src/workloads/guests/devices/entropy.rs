@@ -1,0 +1,22 @@
+//! Random bytes of the node for the guest (virtio 1.2, 5.4).
+
+use super::Kind;
+use super::account::{Account, BATCH};
+use crate::subsystem::Around;
+use crate::workloads::guests::machine::Board;
+
+pub fn serve(around: &mut Around, account: &mut Account, board: &mut Board) {
+    let transport = board.chips.devices.transport(Kind::Entropy);
+    for _ in 0..BATCH {
+        let Some(message) = transport.take(0, &board.memory) else {
+            return;
+        };
+        let mut bytes = [0; 64];
+        if !around.machine.entropy(&mut bytes) {
+            // No answer is better than one that can be guessed.
+            return transport.put_back(0, 1);
+        }
+        transport.answer(0, &mut board.memory, message, &bytes);
+    }
+    account.again_soon(around);
+}

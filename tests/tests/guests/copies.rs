@@ -1,0 +1,171 @@
+//! Clones, snapshots, and migration between two nodes, seen by a client.
+
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpStream;
+use std::time::Instant;
+
+use rayos_tests::form;
+use rayos_tests::lab::{BRIDGE, Lab};
+
+use super::*;
+
+/// One connection to a server that counts requests.
+struct Client(BufReader<TcpStream>);
+
+impl Client {
+    fn connect(lab: &Lab, host: u8) -> Result<Self> {
+        let stream = lab.within(|| {
+            Ok(TcpStream::connect_timeout(
+                &([10, 78, 0, host], 80).into(),
+                WITHIN,
+            )?)
+        })?;
+        stream.set_read_timeout(Some(WITHIN))?;
+        Ok(Self(BufReader::new(stream)))
+    }
+
+    fn get(&mut self) -> Result<u64> {
+        self.0.get_mut().write_all(b"GET / HTTP/1.1\r\n\r\n")?;
+        Ok((&mut self.0)
+            .lines()
+            .nth(3)
+            .context("the connection has ended")??
+            .trim()
+            .parse()?)
+    }
+
+    /// Asks without a pause while the machine moves; no request is lost or counted twice.
+    fn follow(&mut self, from: &mut Node, to: u8) -> Result<()> {
+        let (mut count, mut longest) = (self.get()?, Duration::ZERO);
+        std::thread::scope(|scope| {
+            let moving = scope.spawn(|| from.attempt(&format!("vm migrate web {to}")));
+            while !moving.is_finished() {
+                let begun = Instant::now();
+                count += 1;
+                assert_eq!(self.get()?, count);
+                longest = longest.max(begun.elapsed());
+            }
+            let (is_ok, said) = moving.join().expect("it does not panic")?;
+            println!("{said}the slowest of {count} requests took {longest:?}");
+            ensure!(is_ok && self.get()? == count + 1);
+            Ok(())
+        })
+    }
+}
+
+/// Two nodes; their first ports are at the laboratory's bridge, the second ones at a bridge of their own.
+fn cluster(system: System) -> Result<(Lab, Node, Node)> {
+    let lab = Lab::new()?;
+    lab.namespace()
+        .ip(&format!("addr add 10.78.0.1/24 dev {BRIDGE}"))?;
+    lab.namespace().ip("link add lan up type bridge")?;
+    let boot = |node: u8| {
+        let mut shape = Shape::new(Boot::Pvh)
+            .cores(1)
+            .memory_mib(384)
+            .in_namespace(lab.namespace().file());
+        for (port, bridge) in [BRIDGE, "lan"].into_iter().enumerate() {
+            let tap = format!("tap{node}{port}");
+            lab.namespace().add_tap(&tap)?;
+            lab.namespace()
+                .ip(&format!("link set {tap} master {bridge}"))?;
+            shape = shape.virtio(Device::network(
+                &format!("net{port}"),
+                Backend::Tap(tap),
+                &format!("52:54:00:00:0{port}:0{node}"),
+            ));
+        }
+        Node::boot(
+            shape.setting(&format!("node={node} cluster-key=for-the-guests")),
+            system,
+        )
+    };
+    let (mut first, second) = (boot(1)?, boot(2)?);
+    first.expect("cluster ping 2", "\"ok\":true")?;
+    Ok((lab, first, second))
+}
+
+#[test]
+fn a_web_server_is_cloned_saved_and_moved_with_its_disk_and_connections() -> Result<()> {
+    let (lab, mut first, mut second) = cluster(System::Small)?;
+    first.all(&[
+        "storage create web block 8M",
+        "scalability zone create shop",
+    ])?;
+    first.start(
+        "web",
+        &format!("{SMALL} disk=web zone=shop mac=020000000009 cmdline=subnet=10.78.0.0"),
+    )?;
+    first.tell("web", "write 1")?;
+    let mut client = Client::connect(&lab, 9)?;
+    assert_eq!(client.get()?, 1);
+    for host in 10..13 {
+        let begun = Instant::now();
+        first.ask(&format!("vm clone web copy mac=0200000000{host:02x}"))?;
+        first.printed("copy", "address")?;
+        assert_eq!(Client::connect(&lab, host)?.get()?, 2);
+        println!("a clone answers after {:?}", begun.elapsed());
+        assert_eq!(first.tell("copy", "read")?, "1");
+        first.tell("copy", "write 2")?;
+        first.all(&["vm kill copy", "vm delete copy", "storage delete copy"])?;
+    }
+
+    first.ask("vm snapshot web saved")?;
+    assert_eq!(Client::connect(&lab, 9)?.get()?, 2);
+    first.tell("web", "write 3")?;
+    first.ask("vm kill web")?;
+    first.refuses("vm restore web web", "no complete snapshot")?;
+    first.all(&["vm restore web saved", "scalability rule add web deny GPU"])?;
+    assert_eq!(client.get()?, 2);
+
+    first.refuses("vm migrate web 2", "node 2: there is no zone")?;
+    second.all(&[
+        "scalability zone create shop",
+        "storage create web block 1M",
+    ])?;
+    first.refuses("vm migrate web 2", "already")?;
+    second.ask("storage delete web")?;
+    client.follow(&mut first, 2)?;
+    first.expect_nothing_left()?;
+    second.expect("scalability policies web", "deny GPU")?;
+    client.follow(&mut second, 1)?;
+    assert_eq!(first.tell("web", "read")?, "1");
+
+    // It fills its disk while it moves.
+    first.all(&[
+        "scalability rule add web limit block-writes 100",
+        "vm type web fill",
+        "vm migrate web 2",
+    ])?;
+    for chunk in (0..128).step_by(3) {
+        assert_eq!(second.tell("web", &format!("read {chunk}"))?, "1");
+    }
+    drop(first);
+    second.refuses("vm migrate web 1", "does not answer")?;
+    client.get().map(drop)
+}
+
+#[test]
+fn linux_moves_while_it_serves() -> Result<()> {
+    const SERVER: &str = r#"while read a && read b; do printf "HTTP/1.1 200 OK\nContent-Length: 11\n\n%10d\n" $((n += 1)); done"#;
+    if !form::is_long() {
+        form::say_skipped("it takes a minute; `cargo xtask test --long` runs it");
+        return Ok(());
+    }
+    let (lab, mut first, mut second) = cluster(System::Debian)?;
+    first.start(
+        "web",
+        &format!(
+            "{LINUX} mem=96 'cmdline=console=ttyS0 quiet cryptomgr.notests address=10.78.0.9/24'"
+        ),
+    )?;
+    first.printed("web", "/ #")?;
+    first.all(&[
+        "vm type web 'head -n 1 >/serve; nc -l -p 80 -e sh /serve'",
+        &format!("vm type web '{SERVER}'"),
+    ])?;
+    let mut client = poll::until("the server", WITHIN, || Ok(Client::connect(&lab, 9).ok()))?;
+    client.follow(&mut first, 2)?;
+    second.ask("vm stop web")?;
+    first.expect_nothing_left()
+}

@@ -1,0 +1,135 @@
+//! Every device with the drivers of `virtio-drivers`, and with one that lies.
+
+use rayos_tests::{form, screen};
+
+use super::*;
+
+#[test]
+fn devices_serve_honest_drivers_and_outlast_hostile_ones() -> Result<()> {
+    let mut node = Node::with_disk(with_screen(shape()), System::Small, 64 << 20)?;
+    for name in ["good", "evil"] {
+        node.ask(&format!("storage create {name} block 8M"))?;
+        node.start(name, &format!("{SMALL} disk={name} display=320x200"))?;
+        node.printed(name, "/24")?;
+    }
+    use_devices(&mut node)?;
+    deny_devices(&mut node)?;
+    attack(&mut node)?;
+    assert_eq!(node.tell("good", "read")?, "7");
+    assert_eq!(node.tell("good", "write 8")?, "written");
+    node.all(&["vm kill evil", "vm type good exit"])?;
+    node.expect_nothing_left()
+}
+
+fn use_devices(node: &mut Node) -> Result<()> {
+    for (line, answer) in [
+        ("write 7", "written"),
+        ("read", "7"),
+        ("read 128", "IoError"),
+        ("step", "3 traps"),
+        ("draw 1193046", "drawn"),
+    ] {
+        assert_eq!(node.tell("good", line)?, answer);
+    }
+    assert_ne!(node.tell("good", "random")?, node.tell("good", "random")?);
+    node.ask("vm type good ask")?;
+    node.printed("good", "type a line")?;
+    node.ask("vm type good by virtio")?;
+    node.printed("good", "ask: by virtio.")?;
+    node.expect("device audit", "by virtio")?;
+    node.press("f12")?;
+    node.expect_pixels([0x12, 0x34, 0x56], |count| count == 320 * 200)?;
+    node.press("a")?;
+    node.printed("good", "key 30")?;
+    node.ask("vm display")?;
+    screen::wait_for_text(
+        node.session.machine().context("no machine")?,
+        &["uptime", "rayos>"],
+        "after-guest",
+        WITHIN,
+    )?;
+    for mib in [10, 16] {
+        node.ask(&format!("vm balloon good {mib}"))?;
+        node.expect(
+            "vm stats good",
+            &format!("\"reserved_bytes\":{}", mib << 20),
+        )?;
+    }
+    node.refuses(
+        "vm create big kernel=vmlinuz mem=1G; vm start big",
+        "not enough free memory",
+    )?;
+    node.refuses(
+        "vm create twin kernel=vmlinuz mem=8 disk=good; vm start twin",
+        "uses that volume",
+    )?;
+    node.refuses(
+        "vm create none kernel=initrd mem=8; vm start none",
+        "no Linux kernel",
+    )
+}
+
+fn deny_devices(node: &mut Node) -> Result<()> {
+    let denials = [
+        ("deny DISK_W", "write 9"),
+        ("deny DISK_R", "read"),
+        ("limit block-space 64K", "read 1"),
+        ("deny GPU", "draw"),
+        ("limit gpu-memory 64K", "draw"),
+        ("limit gpu-queue 0", "draw"),
+    ];
+    for (rule, line) in denials {
+        node.ask(&format!("scalability rule add good {rule}"))?;
+        assert_eq!(node.tell("good", line)?, "IoError", "{rule}");
+        node.ask("scalability rule remove good 1")?;
+    }
+    node.all(&[
+        "scalability rule add good deny INPUT",
+        "scalability rule add good deny CONSOLE_R",
+        "vm display good",
+    ])?;
+    node.press("b")?;
+    node.expect("device audit", "INPUT")?;
+    node.refuses("vm type good exit", "CONSOLE_R")?;
+    node.all(&["scalability rule remove good 2", "vm display evil"])
+}
+
+fn attack(node: &mut Node) -> Result<()> {
+    let count = if form::is_long() { 100_000 } else { 1000 };
+    let address = node.printed("good", "address ")?;
+    let address = address.split('/').next().unwrap_or_default();
+    node.ask(&format!("vm type evil hostile {count}"))?;
+    poll::until("the end of the attack", 8 * WITHIN, || {
+        node.press("c")?;
+        node.ping(address)?;
+        assert_eq!(node.tell("good", "read")?, "7");
+        ensure!(
+            node.attempt("vm stats evil")?.1.contains("running"),
+            "{}",
+            node.attempt("vm logs evil 2")?.1
+        );
+        Ok(node
+            .attempt("vm logs evil 3 | match survived")?
+            .1
+            .contains("survived.")
+            .then_some(()))
+    })?;
+    let requests = node.numbers("vm stats evil", "devices", "requests")?;
+    let errors = node.numbers("vm stats evil", "devices", "protocol_errors")?;
+    println!("requests of each device: {requests:?}; protocol errors: {errors:?}");
+    assert_eq!(
+        requests
+            .iter()
+            .zip(errors)
+            .filter(|(requests, errors)| *requests + errors >= count && *errors > 0)
+            .count(),
+        7
+    );
+    node.ask("vm type evil fault")?;
+    node.expect("vm list", "triple fault")?;
+    node.expect("vm start evil", "started")?;
+    node.printed("evil", "/24")?;
+    assert_eq!(node.tell("evil", "fill")?, "128 chunks");
+    node.ask("vm type evil spin")?;
+    node.ping(address)
+}

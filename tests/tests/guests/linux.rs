@@ -1,0 +1,76 @@
+//! Debian's kernels as guests.
+
+use rayos_tests::{form, screen};
+use xtask::linux::MARKER;
+use xtask::serve_once::serve_once;
+
+use super::*;
+
+const QUIET: &str = "'cmdline=console=ttyS0 quiet cryptomgr.notests'";
+
+#[test]
+fn a_stock_linux_boots_answers_and_leaves_nothing() -> Result<()> {
+    let mut node = Node::boot(
+        shape().cores(if form::is_long() { 3 } else { 2 }),
+        System::Debian,
+    )?;
+    node.ask("storage create files block 16M")?;
+    node.start("one", &format!("{LINUX} {QUIET} cpus=2 disk=files"))?;
+    node.printed("one", MARKER)?;
+    node.ask("vm type one 'echo $(nproc) of $(uname -s), $(head -c 99 /dev/hwrng | wc -c) >/dev/hvc0; sleep 1'")?;
+    node.printed("one", "2 of Linux, 99\",\"/ #")?;
+    fetch_and_ping(&mut node, "one")?;
+    node.ask("vm type one 'mke2fs -b 4096 -F /dev/vda; mount -t ext4 /dev/vda /mnt; echo kept $((6 * 7)) > /mnt/a; umount /mnt; echo status $?'")?;
+    node.printed("one", "status 0")?;
+
+    println!("{}", node.attempt("vm clone one two")?.1);
+    node.ask("vm type two '/connect again; mount -t ext4 /dev/vda /mnt; cat /mnt/a'")?;
+    node.printed("two", "kept 42")?;
+    fetch_and_ping(&mut node, "two")?;
+    node.all(&["vm kill two", "vm balloon one 112M"])?;
+    node.expect("vm stats one", &format!("\"reserved_bytes\":{}", 112 << 20))?;
+    if form::is_long() {
+        node.all(&[
+            "vm snapshot one saved",
+            "vm kill one",
+            "vm restore one saved",
+        ])?;
+        node.ask("vm type one 'sleep 10; echo woke $?'")?;
+        node.printed("one", "woke 0")?;
+        node.ask("vm type one reboot -f")?;
+        node.printed("one", MARKER)?;
+    }
+    node.ask("vm stop one")?;
+    node.expect("vm list", "powered off")?;
+    node.expect_nothing_left()
+}
+
+/// The guest has an address of its own in the network that the node is in.
+fn fetch_and_ping(node: &mut Node, name: &str) -> Result<()> {
+    let (port, _) = serve_once(b"a page for a guest".to_vec())?;
+    node.ask(&format!(
+        "vm type {name} 'wget -q -O - http://10.0.2.2:{port}/'"
+    ))?;
+    node.printed(name, "a page for a guest")?;
+    let lease = node.printed(name, "lease of ")?;
+    node.ping(lease.split(' ').next().unwrap_or_default())
+}
+
+#[test]
+fn the_display_shows_the_console_of_linux_and_a_drawing() -> Result<()> {
+    if !form::is_long() {
+        form::say_skipped("it fetches Debian's generic kernel; `cargo xtask test --long` runs it");
+        return Ok(());
+    }
+    let mut node = Node::boot(with_screen(shape()), System::Graphical)?;
+    node.start("one", &format!("{LINUX} mem=192 display=1024x768 'cmdline=console=ttyS0 quiet cryptomgr.notests pci=off'"))?;
+    node.printed("one", MARKER)?;
+    node.press("f12")?;
+    for line in ["uname -a", "lsmod", "paint"] {
+        screen::type_line(node.session.machine().context("no machine")?, line)?;
+    }
+    let drawn = node.expect_pixels([254, 65, 64], |count| count >= 128);
+    let pictures = xtask::workspace::target().join("pictures");
+    std::fs::create_dir_all(&pictures)?;
+    node.photograph(&pictures.join("guest.png")).and(drawn)
+}

@@ -1,0 +1,182 @@
+//! Virtual machines on the real kernel, with Linux and with the guest program.
+
+mod copies;
+mod devices;
+mod linux;
+mod zones;
+
+use std::ops::{Deref, DerefMut};
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use rayos_tests::lab::guest::Guest;
+use rayos_tests::poll;
+use xtask::deadline::Deadline;
+use xtask::guest::{self, DISK_BYTES, System};
+use xtask::qemu::devices::{Backend, Device, HARDWARE_ADDRESS, Role};
+use xtask::qemu::{Boot, Display, Qmp, Shape};
+use xtask::workspace::Scratch;
+
+const WITHIN: Duration = Duration::from_secs(25);
+const SMALL: &str = "kernel=vmlinuz mem=16 net=eth0";
+const LINUX: &str = "kernel=vmlinuz initrd=initrd net=eth0";
+
+/// A node whose disk has the files of a guest.
+struct Node {
+    shell: Guest,
+    shape: Shape,
+    scratch: Scratch,
+}
+
+impl Deref for Node {
+    type Target = Guest;
+
+    fn deref(&self) -> &Guest {
+        &self.shell
+    }
+}
+
+impl DerefMut for Node {
+    fn deref_mut(&mut self) -> &mut Guest {
+        &mut self.shell
+    }
+}
+
+fn shape() -> Shape {
+    Shape::new(Boot::Pvh)
+        .display(Display::Absent)
+        .memory_mib(512)
+        .virtio(Device::network("net0", Backend::User, HARDWARE_ADDRESS))
+}
+
+fn with_screen(shape: Shape) -> Shape {
+    shape
+        .virtio(Device::new("gpu0", Role::Display))
+        .virtio(Device::new("keyboard0", Role::Keyboard))
+}
+
+impl Node {
+    fn boot(shape: Shape, system: System) -> Result<Self> {
+        Self::with_disk(shape, system, DISK_BYTES)
+    }
+
+    fn with_disk(shape: Shape, system: System, bytes: u64) -> Result<Self> {
+        let scratch = Scratch::new()?;
+        let image = scratch.path().join("disk.img");
+        guest::make(system, scratch.path())?;
+        guest::make_disk((&image, bytes), scratch.path(), shape.build, &[])?;
+        let shape = shape.virtio(Device::new("disk0", Role::Disk(image)));
+        let mut shell = Guest::boot_plain(&shape)?;
+        shell.expect_files()?;
+        Ok(Self {
+            shell,
+            shape,
+            scratch,
+        })
+    }
+
+    fn all(&mut self, commands: &[&str]) -> Result<()> {
+        commands
+            .iter()
+            .try_for_each(|command| self.ask(command).map(drop))
+    }
+
+    fn start(&mut self, name: &str, options: &str) -> Result<()> {
+        self.all(&[
+            &format!("vm create {name} {options}"),
+            &format!("vm start {name}"),
+        ])
+    }
+
+    /// Repeats a command until its answer has the text; returns what follows that.
+    fn expect(&mut self, command: &str, text: &str) -> Result<String> {
+        let mut said = String::new();
+        let found = poll::until(&format!("{text:?} in {command}"), WITHIN, || {
+            said = self.attempt(command)?.1;
+            Ok(said.rsplit_once(text).map(|(_, rest)| rest.to_string()))
+        });
+        found.with_context(|| format!("{said}{:?}", self.attempt("vm list")))
+    }
+
+    fn printed(&mut self, name: &str, text: &str) -> Result<String> {
+        self.expect(&format!("vm logs {name} 100"), text)
+    }
+
+    /// What the guest program answers to a command.
+    fn tell(&mut self, name: &str, line: &str) -> Result<String> {
+        // So that an earlier answer is not taken for this one.
+        self.ask(&format!("vm type {name} mark"))?;
+        self.expect(&format!("vm logs {name} 1"), "unknown command.")?;
+        self.ask(&format!("vm type {name} {line}"))?;
+        poll::until(line, WITHIN, || {
+            let rest = self.expect(&format!("vm logs {name} 1"), &format!("{line}: "))?;
+            Ok(rest.split_once('.').map(|(answer, _)| answer.into()))
+        })
+    }
+
+    fn refuses(&mut self, command: &str, why: &str) -> Result<()> {
+        let (is_ok, said) = self.attempt(command)?;
+        ensure!(!is_ok && said.contains(why), "{command}: {said}");
+        Ok(())
+    }
+
+    fn numbers(&mut self, command: &str, table: &str, column: &str) -> Result<Vec<u64>> {
+        Ok(self
+            .ask(command)?
+            .column(table, column)?
+            .iter()
+            .filter_map(|it| it.as_u64())
+            .collect())
+    }
+
+    fn ping(&mut self, address: &str) -> Result<()> {
+        self.expect(&format!("net ping {address} 1"), "\"received\":1")
+            .map(drop)
+    }
+
+    /// No machine holds memory or a place at the network.
+    fn expect_nothing_left(&mut self) -> Result<()> {
+        self.expect("mem", "\"programs_bytes\":0,")?;
+        let held = [
+            "STATIONS_MAX",
+            "GPU_TENANT_BYTES",
+            "BLOCK_TENANT_REQUESTS_MAX",
+            "INPUT_TENANT_EVENTS_MAX",
+        ];
+        for (name, used) in self.usage()? {
+            ensure!(
+                used == 0 || !held.contains(&&*name),
+                "{used} of {name} are left"
+            );
+        }
+        self.is_well()
+    }
+
+    fn monitor(&mut self) -> Result<&mut Qmp> {
+        Ok(self.session.machine().context("no machine")?.qmp())
+    }
+
+    fn press(&mut self, key: &str) -> Result<()> {
+        self.monitor()?.send_keys(&[key], Deadline::after(WITHIN))
+    }
+
+    fn photograph(&mut self, path: &Path) -> Result<()> {
+        self.monitor()?.screendump(path, Deadline::after(WITHIN))
+    }
+
+    /// Waits until the number of pixels of that colour on the display is right.
+    fn expect_pixels(&mut self, colour: [u8; 3], is_right: fn(usize) -> bool) -> Result<()> {
+        let path = self.scratch.path().join("screen.ppm");
+        poll::until("the picture", WITHIN, || {
+            self.photograph(&path)?;
+            Ok(is_right(
+                std::fs::read(&path)?
+                    .rchunks(3)
+                    .filter(|it| *it == colour)
+                    .count(),
+            )
+            .then_some(()))
+        })
+    }
+}
