@@ -8,6 +8,7 @@ mod forward;
 mod guest;
 mod host;
 mod keys;
+mod machines;
 mod mesh;
 mod net;
 mod quantity;
@@ -54,6 +55,8 @@ enum Name {
     Disk,
     /// Forwarding: frames from card to card, beside Linux's bridge, flowtable and XDP
     Forward,
+    /// Virtual machines: start, disk, network and computing of a Linux guest beside KVM with QEMU
+    Guest,
     /// Shell: answers to typed keys, with and without a busy core beside it
     Keys,
     /// Load balancer and service mesh beside HAProxy and nginx
@@ -75,6 +78,7 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
         Name::Containers => containers::bench()?,
         Name::Disk => disk::bench()?,
         Name::Forward => forward::bench()?,
+        Name::Guest => machines::bench()?,
         Name::Keys => keys::bench()?,
         Name::Mesh => mesh::bench()?,
         Name::Net => net::bench()?,

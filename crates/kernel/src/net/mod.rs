@@ -35,7 +35,7 @@ pub mod dns;
 pub mod fabric;
 pub mod fairness;
 pub mod firewall;
-mod frame_port;
+pub mod frame_port;
 mod gathering;
 pub mod http;
 pub mod http2;

@@ -115,6 +115,7 @@ impl Site {
                             around.now(),
                             (&mut around.machine, &mut around.handlers),
                             frame,
+                            Default::default(),
                         )
                     });
                 self.world.wake(node);

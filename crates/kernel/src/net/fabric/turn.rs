@@ -163,15 +163,15 @@ impl Network {
         }
     }
 
-    /// Takes a frame of a station behind the stack's port `gateway`.
+    /// Takes a frame of a station behind the stack's port `gateway`; false if no buffer is free now.
     pub(in crate::net) fn switch_from_workload(
         &mut self,
         now: Instant,
         devices: Devices<'_>,
         gateway: usize,
         (bytes, offload): (&[u8], Offload),
-    ) {
-        self.on_path(now, devices, |path| {
+    ) -> bool {
+        let taken = self.on_path(now, devices, |path| {
             let port = path
                 .fabric
                 .owner_of(gateway - CARDS, Mac::of(array_at(bytes, 6)?))?;
@@ -182,6 +182,7 @@ impl Network {
             path.take_own();
             Some(())
         });
+        taken.flatten().is_some()
     }
 
     /// The frames at the mirror port of a network, as a pcap file.
