@@ -141,6 +141,8 @@ fn a_transfer_arrives_whole_over_a_good_wire() {
     let lab = Lab::new().unwrap();
     let mut guest = Guest::boot(&lab.shape()).unwrap();
     transfers_both_ways(&lab, &mut guest, transfer_bytes(WHOLE_TRANSFER)).unwrap();
+    let path = guest.ask("netio").unwrap();
+    assert!(path.number("data path", "tcp_sent_in_place_bytes").unwrap() > 0);
 }
 
 #[test]

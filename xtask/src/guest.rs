@@ -54,6 +54,8 @@ const LEASE: &str = "#!/bin/busybox sh
 [ \"$1\" = bound ] || exit 0
 ifconfig $interface $ip netmask $subnet
 for gateway in $router; do route add default gw $gateway; done
+mkdir -p /etc
+for server in $dns; do echo nameserver $server; done > /etc/resolv.conf
 ";
 
 /// Draws a band of colours into the frame buffer, below the middle of the screen.

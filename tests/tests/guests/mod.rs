@@ -3,6 +3,7 @@
 mod copies;
 mod devices;
 mod linux;
+mod networks;
 mod zones;
 
 use std::ops::{Deref, DerefMut};

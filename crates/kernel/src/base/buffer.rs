@@ -19,18 +19,22 @@ impl Buffer {
         }
     }
 
+    #[inline]
     pub const fn device_address(&self) -> u64 {
         self.device_address
     }
 
+    #[inline]
     pub const fn capacity(&self) -> usize {
         self.bytes.len()
     }
 
+    #[inline]
     pub const fn bytes(&self) -> &[u8] {
         self.bytes
     }
 
+    #[inline]
     pub const fn bytes_mut(&mut self) -> &mut [u8] {
         self.bytes
     }

@@ -179,6 +179,7 @@ impl Frame {
     }
 
     /// The whole buffer, the room in front of the frame included.
+    #[inline]
     pub const fn buffer_mut(&mut self) -> &mut Buffer {
         &mut self.buffer
     }
@@ -224,6 +225,7 @@ impl Offload {
     }
 
     /// Where the open checksum begins to sum, and where it is stored.
+    #[inline]
     pub const fn open_checksum(self) -> Option<(usize, usize)> {
         match self {
             Self::Nothing => None,

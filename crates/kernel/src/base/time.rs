@@ -20,15 +20,18 @@ impl Instant {
     /// Later than every moment that a machine lives to see.
     pub const FAR_FUTURE: Self = Self(u64::MAX);
 
+    #[inline]
     pub const fn from_nanos(nanos: u64) -> Self {
         Self(nanos)
     }
 
+    #[inline]
     pub const fn as_nanos(self) -> u64 {
         self.0
     }
 
     /// The time from `earlier` to this moment, zero when `earlier` is later.
+    #[inline]
     pub const fn since(self, earlier: Self) -> Duration {
         Duration(self.0.saturating_sub(earlier.0))
     }
@@ -37,6 +40,7 @@ impl Instant {
 impl Duration {
     pub const ZERO: Self = Self(0);
 
+    #[inline]
     pub const fn from_nanos(nanos: u64) -> Self {
         Self(nanos)
     }
@@ -53,6 +57,7 @@ impl Duration {
         Self(secs.saturating_mul(1_000_000_000))
     }
 
+    #[inline]
     pub const fn as_nanos(self) -> u64 {
         self.0
     }
@@ -65,6 +70,7 @@ impl Duration {
         self.0 / 1_000_000
     }
 
+    #[inline]
     pub const fn plus(self, other: Self) -> Self {
         Self(self.0.saturating_add(other.0))
     }

@@ -55,18 +55,12 @@ pub fn release_buffer(buffer: Buffer) -> Result<(), Buffer> {
     Ok(())
 }
 
-/// Where a device finds bytes of the kernel's memory; `None` unless they are contiguous there.
+/// Where a device finds bytes of the kernel's memory; `None` unless they lie in one page.
+/// Those of the heap have 2 MiB.
 #[cfg(target_os = "none")]
 pub fn device_address_of(bytes: &[u8]) -> Option<u64> {
-    use super::address_space::translate;
-    use super::layout::PAGE_BYTES;
-    let start = bytes.as_ptr() as u64;
-    let first = translate(start)?.physical;
-    let rest = (start + 1).next_multiple_of(PAGE_BYTES)..start + bytes.len() as u64;
-    let follows = |page| translate(page).is_some_and(|it| it.physical == first + (page - start));
-    rest.step_by(PAGE_BYTES as usize)
-        .all(follows)
-        .then_some(first)
+    let found = super::address_space::translate(bytes.as_ptr() as u64)?;
+    (bytes.len() as u64 <= found.bytes_left).then_some(found.physical)
 }
 
 /// Fake devices use the host's addresses.

@@ -50,7 +50,7 @@ Flowtable)
     ip addr add 10.1.0.1/24 dev eth1; ip route add 10.9.0.0/16 via 10.1.0.2
     echo 1 > /proc/sys/net/ipv4/ip_forward; /usr/sbin/nft -f /rules;;
 Xdp)
-    for card in eth0 eth1; do /usr/sbin/ip link set $card xdpdrv obj /cross.o sec xdp; done;;
+    for card in eth0 eth1; do /usr/sbin/ip link set $card promisc on xdpdrv obj /cross.o sec xdp; done;;
 esac";
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
