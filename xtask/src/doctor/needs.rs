@@ -106,6 +106,19 @@ pub fn look_for(purposes: &[Purpose]) -> Vec<Finding> {
     })
 }
 
+/// A program that only has to be there.
+macro_rules! program {
+    ($name:literal from $package:literal, $purpose:ident: $serves:literal) => {
+        Need {
+            name: $name,
+            purposes: &[Purpose::$purpose],
+            serves: $serves,
+            probe: || process::find_program($name).map(|path| path.display().to_string()),
+            remedy: |system| system.packages(&[$package]),
+        }
+    };
+}
+
 pub static NEEDS: &[Need] = &[
     Need {
         name: "Rust for bare metal",
@@ -221,41 +234,11 @@ pub static NEEDS: &[Need] = &[
         probe: || version("dnsmasq", "--version", "Dnsmasq version "),
         remedy: |system| system.packages(&["dnsmasq-base"]),
     },
-    Need {
-        name: "iperf3",
-        purposes: &[Purpose::Tests],
-        serves: "sends streams through virtual networks",
-        probe: || process::find_program("iperf3").map(|path| path.display().to_string()),
-        remedy: |system| system.packages(&["iperf3"]),
-    },
-    Need {
-        name: "tshark",
-        purposes: &[Purpose::Tests],
-        serves: "checks the frames of virtual networks",
-        probe: || process::find_program("tshark").map(|path| path.display().to_string()),
-        remedy: |system| system.packages(&["tshark"]),
-    },
-    Need {
-        name: "nft",
-        purposes: &[Purpose::Benchmarks],
-        serves: "sets up the Linux guest's flowtable",
-        probe: || process::find_program("nft").map(|path| path.display().to_string()),
-        remedy: |system| system.packages(&["nftables"]),
-    },
-    Need {
-        name: "llvm-mc",
-        purposes: &[Purpose::Benchmarks],
-        serves: "assembles the Linux guest's XDP program",
-        probe: || process::find_program("llvm-mc").map(|path| path.display().to_string()),
-        remedy: |system| system.packages(&["llvm"]),
-    },
-    Need {
-        name: "udhcpd",
-        purposes: &[Purpose::Tests],
-        serves: "gives addresses, independently of dnsmasq",
-        probe: || process::find_program("udhcpd").map(|path| path.display().to_string()),
-        remedy: |system| system.packages(&["udhcpd"]),
-    },
+    program! { "iperf3" from "iperf3", Tests: "sends streams through virtual networks" },
+    program! { "tshark" from "tshark", Tests: "checks the frames of virtual networks" },
+    program! { "nft" from "nftables", Benchmarks: "sets up the Linux guest's flowtable" },
+    program! { "llvm-mc" from "llvm", Benchmarks: "assembles the Linux guest's XDP program" },
+    program! { "udhcpd" from "udhcpd", Tests: "gives addresses, independently of dnsmasq" },
     Need {
         name: "chronyd",
         purposes: &[Purpose::Tests],
@@ -263,13 +246,7 @@ pub static NEEDS: &[Need] = &[
         probe: || version("chronyd", "--version", "version "),
         remedy: |system| system.packages(&["chrony"]),
     },
-    Need {
-        name: "docker-registry",
-        purposes: &[Purpose::Tests],
-        serves: "holds images that the kernel pulls",
-        probe: || process::find_program("docker-registry").map(|path| path.display().to_string()),
-        remedy: |system| system.packages(&["docker-registry"]),
-    },
+    program! { "docker-registry" from "docker-registry", Tests: "holds images that the kernel pulls" },
     Need {
         name: "curl",
         purposes: &[Purpose::Tests],
@@ -284,13 +261,7 @@ pub static NEEDS: &[Need] = &[
         probe: || version("openssl", "version", "OpenSSL "),
         remedy: |system| system.packages(&["openssl"]),
     },
-    Need {
-        name: "certutil",
-        purposes: &[Purpose::Tests],
-        serves: "makes Chromium trust a node's authority",
-        probe: || process::find_program("certutil").map(|path| path.display().to_string()),
-        remedy: |system| system.packages(&["libnss3-tools"]),
-    },
+    program! { "certutil" from "libnss3-tools", Tests: "makes Chromium trust a node's authority" },
     Need {
         name: "Redis",
         purposes: &[Purpose::Tests, Purpose::Benchmarks],
@@ -340,13 +311,7 @@ pub static NEEDS: &[Need] = &[
         probe: || process::find_program("nginx").map(|path| path.display().to_string()),
         remedy: |system| system.packages(&["nginx"]),
     },
-    Need {
-        name: "haproxy",
-        purposes: &[Purpose::Benchmarks],
-        serves: "is what the load balancer is compared with",
-        probe: || process::find_program("haproxy").map(|path| path.display().to_string()),
-        remedy: |system| system.packages(&["haproxy"]),
-    },
+    program! { "haproxy" from "haproxy", Benchmarks: "is what the load balancer is compared with" },
     Need {
         name: "h2load",
         purposes: &[Purpose::Tests, Purpose::Benchmarks],
@@ -381,13 +346,7 @@ pub static NEEDS: &[Need] = &[
         probe: || process::find_program("wrk").map(|path| path.display().to_string()),
         remedy: |system| system.packages(&["wrk"]),
     },
-    Need {
-        name: "fio",
-        purposes: &[Purpose::Benchmarks],
-        serves: "reads and writes the Linux guest's disk",
-        probe: || process::find_program("fio").map(|path| path.display().to_string()),
-        remedy: |system| system.packages(&["fio"]),
-    },
+    program! { "fio" from "fio", Benchmarks: "reads and writes the Linux guest's disk" },
     Need {
         name: "etcd",
         purposes: &[Purpose::Benchmarks],

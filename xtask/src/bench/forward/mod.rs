@@ -75,9 +75,11 @@ impl Field {
     }
 
     fn target(&self) -> anyhow::Result<f64> {
+        let linux = self.rate(self.best_linux()?)?;
+        // What Linux has reached is not beyond the limit.
         Ok(f64::min(
-            2.0 * self.rate(self.best_linux()?)?,
-            0.8 * self.rate(Way::Limit)?,
+            2.0 * linux,
+            0.8 * self.rate(Way::Limit)?.max(linux),
         ))
     }
 
@@ -198,7 +200,7 @@ pub fn bench() -> anyhow::Result<Bench> {
         name: "forward",
         notes: vec![
             format!("Each guest has one core and two virtio cards on taps, without vhost; Linux is {}. The receiving tap counts.", linux.version),
-            "The limit is a direct network of RayOS, which moves buffers from ring to ring and reads no frame. The target is twice the best Linux, or 0.8 of the limit where that is less.".to_string(),
+            "The limit is a direct network of RayOS, which moves buffers from ring to ring and reads no frame. The target is twice the best Linux, or 0.8 of the limit where that is less; a faster Linux counts as the limit.".to_string(),
         ],
         comparisons: loads.chain([classes]).collect(),
     })

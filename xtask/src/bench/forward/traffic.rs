@@ -13,10 +13,13 @@ use crate::bench::statistics::Samples;
 
 const LASTS: Duration = Duration::from_millis(400);
 const HEADERS_BYTES: usize = 42;
-/// Twice a device's ring, so that the guest never waits for the sender.
+/// Frames that the guest has taken, and that it has sent: the side, and the column of its `net/dev`.
+const TAKEN: (usize, usize) = (0, 9);
+const ARRIVED: (usize, usize) = (1, 1);
+/// Frames that wait in the tap: twice a device's ring, so that the guest never waits for the sender.
 const WINDOW: u64 = 512;
 const PAUSE: Duration = Duration::from_micros(200);
-const LOST_AFTER: Duration = Duration::from_millis(20);
+const LOST_AFTER: Duration = Duration::from_millis(100);
 const ANSWER_WITHIN: Duration = Duration::from_secs(3);
 const PORT: u16 = 9;
 /// DSCP CS6 and CS1.
@@ -73,33 +76,26 @@ impl<'a> Traffic<'a> {
         })
     }
 
-    /// As the receiver's tap has counted them; reading each would cost as much as forwarding it.
-    fn arrived(&self) -> anyhow::Result<u64> {
-        let process = self.forwarder.sides[1]
-            .file()
-            .ancestors()
-            .nth(2)
-            .context("no process holds the namespace")?;
-        let counters = fs::read_to_string(process.join("net/dev"))?;
-        let packets = counters
-            .split("tap1:")
-            .nth(1)
-            .and_then(|it| it.split_whitespace().nth(1));
+    /// A counter of a tap; reading each frame would cost as much as forwarding it.
+    fn counted(&self, (side, column): (usize, usize)) -> anyhow::Result<u64> {
+        let process = self.forwarder.sides[side].file().ancestors().nth(2);
+        let counters = fs::read_to_string(
+            process
+                .context("no process holds the namespace")?
+                .join("net/dev"),
+        )?;
+        let line = counters.split(&format!("tap{side}:")).nth(1);
+        let packets = line.and_then(|it| it.split_whitespace().nth(column));
         Ok(packets.context("the tap is gone")?.parse()?)
     }
 
     pub fn packets_per_second(&self) -> anyhow::Result<f64> {
         let payload = vec![0; self.load.frame_bytes - HEADERS_BYTES];
-        let (before, started) = (self.arrived()?, Instant::now());
-        let (mut sent, mut lost, mut moved) = (0, 0, started);
+        let (mut sent, before, started) =
+            (self.counted(TAKEN)?, self.counted(ARRIVED)?, Instant::now());
         while started.elapsed() < LASTS {
-            let allowed = self.arrived()? - before + lost + WINDOW;
+            let allowed = self.counted(TAKEN)? + WINDOW;
             if allowed < sent + WINDOW / 8 {
-                lost += if moved.elapsed() > LOST_AFTER {
-                    WINDOW
-                } else {
-                    0
-                };
                 thread::sleep(PAUSE);
                 continue;
             }
@@ -107,11 +103,11 @@ impl<'a> Traffic<'a> {
                 self.sender
                     .send_to(&payload, target(number % self.load.flows))?;
             }
-            (sent, moved) = (allowed, Instant::now());
+            sent = allowed;
         }
-        let rate = (self.arrived()? - before) as f64 / started.elapsed().as_secs_f64();
+        let rate = (self.counted(ARRIVED)? - before) as f64 / started.elapsed().as_secs_f64();
         // Nothing may be left for the next load.
-        thread::sleep(2 * LOST_AFTER);
+        thread::sleep(LOST_AFTER);
         Ok(rate)
     }
 
@@ -122,7 +118,7 @@ impl<'a> Traffic<'a> {
         sockopt::set_ip_tos(&flooder, LOWEST)?;
         sockopt::set_ip_tos(&self.sender, HIGHEST)?;
         sockopt::set_socket_recv_buffer_size_force(&self.receiver, 16 << 20)?;
-        self.receiver.set_read_timeout(Some(10 * LOST_AFTER))?;
+        self.receiver.set_read_timeout(Some(2 * LOST_AFTER))?;
         let (started, receiver) = (Instant::now(), &self.receiver);
         let now = || started.elapsed().as_secs_f64();
         thread::scope(|scope| {

@@ -1,4 +1,4 @@
-//! The name server of a network: `HOST` and `HOST.NETWORK.internal` (RFC 1035).
+//! A network's name server: `HOST` and `HOST.NETWORK.internal` (RFC 1035).
 
 use super::headers::word_at;
 use alloc::vec::Vec;

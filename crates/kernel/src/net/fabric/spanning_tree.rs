@@ -1,4 +1,4 @@
-//! The rapid spanning tree (IEEE 802.1D-2004, 17); classic with old neighbours.
+//! The rapid spanning tree (802.1D-2004, 17); classic with old neighbours.
 //!
 //! Invariant: a port away from the root forwards only after its neighbour has agreed, after two
 //! forward delays, or if no bridge was ever heard on it.
