@@ -4,9 +4,11 @@ mod boot;
 mod comparison;
 mod containers;
 mod disk;
+mod forward;
 mod guest;
 mod host;
 mod keys;
+mod machines;
 mod mesh;
 mod net;
 mod quantity;
@@ -18,6 +20,7 @@ mod work;
 use std::process::ExitCode;
 
 pub use comparison::{Bench, Comparison, Contender};
+pub use net::linux_guest::with_servers;
 
 use crate::doctor::{self, Purpose};
 use crate::outcome::Outcome;
@@ -50,6 +53,10 @@ enum Name {
     Containers,
     /// Disk: sequential, random and synchronous reads and writes
     Disk,
+    /// Forwarding: frames from card to card, beside Linux's bridge, flowtable and XDP
+    Forward,
+    /// Virtual machines: start, disk, network and computing of a Linux guest beside KVM with QEMU
+    Guest,
     /// Shell: answers to typed keys, with and without a busy core beside it
     Keys,
     /// Load balancer and service mesh beside HAProxy and nginx
@@ -70,6 +77,8 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
         Name::Boot => boot::bench()?,
         Name::Containers => containers::bench()?,
         Name::Disk => disk::bench()?,
+        Name::Forward => forward::bench()?,
+        Name::Guest => machines::bench()?,
         Name::Keys => keys::bench()?,
         Name::Mesh => mesh::bench()?,
         Name::Net => net::bench()?,

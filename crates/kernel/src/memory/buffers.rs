@@ -55,6 +55,20 @@ pub fn release_buffer(buffer: Buffer) -> Result<(), Buffer> {
     Ok(())
 }
 
+/// Where a device finds bytes of the kernel's memory; `None` unless they lie in one page.
+/// Those of the heap have 2 MiB.
+#[cfg(target_os = "none")]
+pub fn device_address_of(bytes: &[u8]) -> Option<u64> {
+    let found = super::address_space::translate(bytes.as_ptr() as u64)?;
+    (bytes.len() as u64 <= found.bytes_left).then_some(found.physical)
+}
+
+/// Fake devices use the host's addresses.
+#[cfg(not(target_os = "none"))]
+pub fn device_address_of(bytes: &[u8]) -> Option<u64> {
+    Some(bytes.as_ptr() as u64)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -7,6 +7,7 @@
 mod backing;
 mod buffers;
 pub mod frames;
+pub mod guest;
 pub mod heap_samples;
 mod shared;
 pub mod view;
@@ -59,7 +60,7 @@ pub use take_over::{init, reclaim_loader};
 
 #[cfg(not(target_os = "none"))]
 pub use backing::host::{free_bytes, read_as_device, write_as_device};
-pub use buffers::{allocate_buffer, release_buffer};
+pub use buffers::{allocate_buffer, device_address_of, release_buffer};
 pub use shared::SharedMemory;
 
 use core::fmt;

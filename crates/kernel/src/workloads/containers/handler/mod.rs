@@ -100,8 +100,10 @@ impl Handler {
 
     /// Serves each client once, or until one has a request that can be started.
     fn serve(&mut self, now: Instant) {
-        let buffered = self.buffered_bytes();
         let world = present(&mut self.instance).world_mut();
+        let exchange = &world.exchange;
+        let running = exchange.input.capacity() + exchange.output.as_ref().map_or(0, Vec::len);
+        let buffered = running + waiting_bytes(&self.clients);
         for _ in 0..self.clients.len() {
             let Some(mut client) = self.clients.pop_front() else {
                 break;
@@ -196,7 +198,7 @@ impl Handler {
     }
 
     pub fn buffered_bytes(&self) -> usize {
-        self.clients.iter().map(Client::buffered_bytes).sum()
+        waiting_bytes(&self.clients)
     }
 
     pub const fn has_stopped(&self) -> bool {
