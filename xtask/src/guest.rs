@@ -56,13 +56,14 @@ ifconfig $interface $ip netmask $subnet
 for gateway in $router; do route add default gw $gateway; done
 ";
 
-/// Draws a band of colours into the frame buffer, below the middle of the screen.
+/// Draws a band of colours into the frame buffer, in one write: Linux 6.1 does not show single lines.
 const PAINT: &str = r#"#!/bin/busybox sh
-IFS=, read width height </sys/class/graphics/fb0/virtual_size
+uname -a
+size=$(cat /sys/class/graphics/fb0/virtual_size); width=${size%,*}
 awk -v w=$width 'BEGIN {
-    for (x = 0; x < w; x++) for (c = 3; c >= 0; c--) line = line sprintf("%c", 128 + 126 * cos(6.28 * (x / w - (c - 1) / 3)))
+    for (x = 0; x < w; x++) line = line sprintf("%c%c%c%c", 1 + int(254 * x / w), 64 + int(128 * x / w), 255 - int(254 * x / w), 1)
     for (y = 0; y < 128; y++) printf "%s", line
-}' | dd of=/dev/fb0 bs=$((4 * width)) seek=$((height / 2)) 2>/dev/null
+}' | dd of=/dev/fb0 bs=$((512 * width)) seek=2 iflag=fullblock status=none
 "#;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]

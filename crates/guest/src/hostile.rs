@@ -13,10 +13,10 @@ const ASKED: u64 = ARENA + 0x4000;
 const ANSWERED: u64 = ARENA + 0x1_0000;
 /// Behind a buffer of odd length, other words could name any page to the balloon.
 const ZEROS: u64 = ARENA + 0x6_0000;
-const REQUESTS: u32 = 16;
+const REQUESTS: u32 = 64;
 const STATUS: u64 = 0x70;
 const NEEDS_RESET: u32 = 64;
-const PATIENCE_US: u64 = 10_000;
+const PATIENCE_US: u64 = 20_000;
 
 /// None is the number of a page that the program needs.
 const WORDS: [u32; 12] = [0, 0, 0, 1, 1, 2, 4, 8, 64, 4096, 1 << 31, u32::MAX];
@@ -70,7 +70,7 @@ impl Liar {
         for (register, value) in [
             (0x20, features),
             (0x30, queue),
-            (0x38, 64),
+            (0x38, 128),
             (0x80, DESCRIPTORS as u32),
             (0x90, OFFERED as u32),
             (0xa0, USED as u32),
@@ -132,7 +132,7 @@ impl Liar {
         poke(OFFERED + 4 + u64::from(pair), (pair + 2) << 16 | pair);
         if self.slot == BALLOON && index == 0 {
             // What other devices have left there could name any page.
-            (256..512).for_each(|word| poke(ASKED + 4 * word, 4000));
+            (1024..1280).for_each(|word| poke(ASKED + 4 * word, 4000));
         }
     }
 
@@ -151,7 +151,7 @@ impl Liar {
                 .for_each(|half| poke(descriptor + half, u32::MAX)),
             2 => poke(descriptor + 8, far),
             3 => poke(descriptor + 12, last << 16 | 1),
-            4 => poke(descriptor + 12, self.pick(&[64, 256, 0xffff]) << 16 | 1),
+            4 => poke(descriptor + 12, self.pick(&[128, 256, 0xffff]) << 16 | 1),
             5 => poke(descriptor + 12, self.below(1 << 16) | 4),
             6 => poke(OFFERED + 2 * u64::from(REQUESTS), self.below(u32::MAX)),
             7 => poke(OFFERED, self.below(u32::MAX)),

@@ -5,7 +5,7 @@ use std::net::TcpStream;
 use std::time::Instant;
 
 use rayos_tests::form;
-use rayos_tests::lab::{BRIDGE, Lab};
+use rayos_tests::lab::{BRIDGE, HOST, Lab};
 
 use super::*;
 
@@ -58,7 +58,11 @@ fn cluster(system: System) -> Result<(Lab, Node, Node)> {
     let lab = Lab::new()?;
     lab.namespace()
         .ip(&format!("addr add 10.78.0.1/24 dev {BRIDGE}"))?;
-    lab.namespace().ip("link add lan up type bridge")?;
+    // Its usual address is that of the first node.
+    lab.namespace()
+        .ip(&format!("addr del {HOST}/24 dev {BRIDGE}"))?;
+    lab.namespace()
+        .ip("link add lan up type bridge mcast_snooping 0")?;
     let boot = |node: u8| {
         let mut shape = Shape::new(Boot::Pvh)
             .cores(1)

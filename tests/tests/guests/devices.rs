@@ -109,7 +109,7 @@ fn attack(node: &mut Node) -> Result<()> {
             node.attempt("vm logs evil 2")?.1
         );
         Ok(node
-            .attempt("vm logs evil 3 | match survived")?
+            .attempt("vm logs evil 999 | match survived")?
             .1
             .contains("survived.")
             .then_some(()))

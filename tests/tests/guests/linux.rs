@@ -66,10 +66,8 @@ fn the_display_shows_the_console_of_linux_and_a_drawing() -> Result<()> {
     node.start("one", &format!("{LINUX} mem=192 display=1024x768 'cmdline=console=ttyS0 quiet cryptomgr.notests pci=off'"))?;
     node.printed("one", MARKER)?;
     node.press("f12")?;
-    for line in ["uname -a", "lsmod", "paint"] {
-        screen::type_line(node.session.machine().context("no machine")?, line)?;
-    }
-    let drawn = node.expect_pixels([254, 65, 64], |count| count >= 128);
+    screen::type_line(node.session.machine().context("no machine")?, "paint")?;
+    let drawn = node.expect_pixels([255, 64, 1], |count| count >= 128);
     let pictures = xtask::workspace::target().join("pictures");
     std::fs::create_dir_all(&pictures)?;
     node.photograph(&pictures.join("guest.png")).and(drawn)

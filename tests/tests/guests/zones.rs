@@ -83,7 +83,7 @@ fn sixty_four_machines_follow_their_zones_and_come_back_after_a_reboot() -> Resu
 #[test]
 fn a_machine_over_its_quotas_costs_its_neighbour_less_than_a_tenth() -> Result<()> {
     let mut node = Node::boot(
-        shape().cores(1).device(&["-icount", "shift=3,sleep=on"]),
+        shape().cores(1).device(&["-icount", "shift=1,sleep=on"]),
         System::Small,
     )?;
     for name in ["good", "greedy"] {
@@ -106,7 +106,7 @@ fn a_machine_over_its_quotas_costs_its_neighbour_less_than_a_tenth() -> Result<(
     }
     let work = |node: &mut Node| -> Result<Vec<f64>> {
         Ok(node
-            .tell("good", "work 700")?
+            .tell("good", "work 300")?
             .split(' ')
             .map(str::parse)
             .collect::<Result<_, _>>()?)
@@ -123,9 +123,9 @@ fn a_machine_over_its_quotas_costs_its_neighbour_less_than_a_tenth() -> Result<(
     if form::is_long() {
         println!("{:?} beside the greedy machine", work(&mut node)?);
     }
-    node.ask("scalability rule add greedy limit cpu 3")?;
+    node.ask("scalability rule add greedy limit cpu 2")?;
     let beside = work(&mut node)?;
-    println!("{beside:?} when that has 3 % of the core");
+    println!("{beside:?} when that has 2 % of the core");
     assert!(
         alone
             .iter()

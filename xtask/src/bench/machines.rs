@@ -23,7 +23,7 @@ use crate::workspace::Scratch;
 use crate::{linux, process, qemu};
 
 const WITHIN: Duration = Duration::from_secs(90);
-const MIB: u64 = 64;
+const MIB: u64 = 32;
 /// The guest brings a shell to this port of the host.
 const PORT: u16 = 2000;
 const SETTINGS: &str =
@@ -195,7 +195,7 @@ impl Host {
             Load::Send => {
                 format!("nc {HOST} {PORT} -e dd if=/dev/zero bs=1M count={MIB} status=none")
             }
-            Load::Compute => "awk 'BEGIN { for (i = 0; i < 200000; i++) sum += i }'".into(),
+            Load::Compute => "awk 'BEGIN { for (i = 0; i < 50000; i++) sum += i }'".into(),
         };
         let shell = self.shell.as_mut().context("the guest has not started")?;
         shell

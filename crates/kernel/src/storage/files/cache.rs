@@ -78,6 +78,23 @@ impl Cache {
         lines.any(|line| line.state == State::Loading(number))
     }
 
+    /// A sector of each line that is worth reading ahead, if the lines before this sector were read.
+    pub fn ahead_of(&self, sector: u64, end: u64) -> impl Iterator<Item = u64> + use<> {
+        let number = sector / LINE_SECTORS;
+        let holds = |number| {
+            self.lines
+                .iter()
+                .any(|line| line.state == State::Holds(number))
+        };
+        let is_sequential = (1..=2).all(|back| holds(number.wrapping_sub(back)));
+        let ahead = (number + 1..end / LINE_SECTORS).take(FILE_LINES_MAX / 2 - 1);
+        let count = ahead
+            .clone()
+            .take_while(|it| is_sequential && !holds(*it))
+            .count();
+        ahead.take(count).map(|number| number * LINE_SECTORS)
+    }
+
     /// A sector, when it is here.
     pub fn sector(&mut self, sector: u64) -> Option<&Sector> {
         let number = sector / LINE_SECTORS;

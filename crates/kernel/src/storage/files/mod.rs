@@ -458,8 +458,14 @@ impl Files {
                 Err(Stop::Miss(sector)) => {
                     self.overlay.clear();
                     work.waits_for = Some(sector);
-                    let volume = mounted.volume;
+                    let (volume, is_whole) = (mounted.volume, work.wish.act == Act::Send);
                     self.fetch(now, &volume, sector, io);
+                    // With other works, it could push out the lines that they wait for.
+                    if is_whole && self.works.iter().flatten().count() == 1 {
+                        for sector in self.cache.ahead_of(sector, volume.region.sectors) {
+                            self.fetch(now, &volume, sector, io);
+                        }
+                    }
                     continue;
                 }
                 Err(Stop::Failed(error)) => {

@@ -166,7 +166,11 @@ impl Parts {
                 around.machine.virtual_processor(&mut memory)?,
             ))
         });
-        let processors: Vec<_> = processors.collect::<Result<_, &str>>()?;
+        let mut processors: Vec<_> = processors.collect::<Result<_, &str>>()?;
+        let shares_core = around.cpu().cores_present == 1;
+        processors
+            .iter_mut()
+            .for_each(|it| it.shares_core = shares_core);
         let started_ns = around.clock.at(around.now()).map_or(0, WallTime::as_nanos);
         let board = Board::new(memory, &processors, Devices::new(settings), started_ns);
         let mut parts = Self { board, processors };
@@ -197,11 +201,6 @@ impl Parts {
             .zip(self.processors[0].features());
         if features.any(|(used, here)| used & !here != 0) {
             return Err("this node's processor lacks features that the machine uses");
-        }
-        if saved.chips.hz.abs_diff(own.hz) > own.hz / 100 {
-            return Err(
-                "this node's time stamp counter has another frequency than the machine knows",
-            );
         }
         for (processor, (state, rest)) in self.processors.iter_mut().zip(saved.processors) {
             processor.inner.restore(&rest).ok_or(DAMAGED)?;

@@ -245,7 +245,7 @@ impl Subsystem for Guests {
     fn next_deadline(&self, around: &Around) -> Option<Instant> {
         let is_due = self.desk.has_asked
             || self.is_broadcast_due()
-            || self.next_launch().is_some_and(|(_, it)| it.is_new);
+            || self.next_launch().is_some_and(|(_, it)| it.is_new());
         let own = [
             is_due.then_some(Instant::ZERO),
             self.next_slice(around).map(|((due, _), _)| due),

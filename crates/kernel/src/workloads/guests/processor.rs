@@ -56,6 +56,8 @@ pub enum Turn {
 pub struct Processor {
     pub inner: Box<dyn VirtualProcessor>,
     pub exits: Exits,
+    /// The control loop would take its core, so that serves devices for a whole slice at a time, or when the guest waits.
+    pub shares_core: bool,
     index: usize,
     /// Since when it waits in a loop, and its exits for that in this slice.
     spinning: Option<(Instant, u32)>,
@@ -70,6 +72,7 @@ impl Processor {
             exits: Exits::default(),
             index,
             spinning: None,
+            shares_core: false,
             must_wake_node: false,
             has_printed: false,
         }
@@ -104,6 +107,7 @@ impl Processor {
             let turn = self.run_slice(machine);
             if turn != Turn::Spent
                 || self.has_printed
+                || self.shares_core && machine.has_news.load(SeqCst)
                 || machine.is_held.load(SeqCst)
                 || self.inner.is_core_wanted()
             {
@@ -124,7 +128,8 @@ impl Processor {
             self.has_printed = !board.chips.serial.output.is_empty();
             drop(board);
             self.must_wake_node |= machine.is_awaited.swap(false, SeqCst);
-            self.must_wake_node |= has_news && !machine.has_news.swap(true, SeqCst);
+            self.must_wake_node |=
+                has_news && !machine.has_news.swap(true, SeqCst) && !self.shares_core;
             if core::mem::take(&mut self.must_wake_node) && matches!(next, Ok(_) | Err(Turn::Spent))
             {
                 self.inner.wake_node();

@@ -33,6 +33,8 @@ use core::sync::atomic::Ordering::SeqCst;
 
 /// Slices in one job, while nobody else wants the core.
 const SLICES_MAX: u32 = 20;
+/// What a slice counts against a limit at least; it also costs the control loop some ticks.
+const CHARGE_MIN: Duration = Duration::from_millis(2);
 const LOST: Turn = Turn::Failed("lost; this is an error of RayOS");
 
 /// What a machine has used since its start on this node.
@@ -240,7 +242,7 @@ impl Running {
                         let begun =
                             Instant::from_nanos(now.as_nanos().saturating_sub(took.as_nanos()));
                         self.rests_until = self.rests_until.max(begun)
-                            + Duration::from_nanos(took.as_nanos() * 100 / percent);
+                            + Duration::from_nanos(took.max(CHARGE_MIN).as_nanos() * 100 / percent);
                     }
                     if matches!(turn, Turn::PoweredOff | Turn::Restarts | Turn::Failed(_)) {
                         self.ending.get_or_insert(turn);

@@ -11,7 +11,7 @@ pub const BATCH: usize = 16;
 /// Before the next batch.
 const REST: Duration = Duration::from_millis(1);
 /// A machine over its quota is looked at no more often; the burst of a quota lasts longer.
-const THROTTLED: Duration = Duration::from_millis(4);
+const THROTTLED: Duration = Duration::from_millis(16);
 
 pub struct Account {
     pub tenant: Tenant,

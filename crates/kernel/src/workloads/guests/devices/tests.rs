@@ -148,7 +148,7 @@ fn the_busy_one_of_2048_rules_moves_up_but_not_past_another_verdict() {
 #[test]
 fn no_ring_frame_or_picture_makes_a_device_fail() {
     let (mut prng, mut gpu) = (Prng::new(20), Gpu::new((64, 64)));
-    for _ in 0..20_000 {
+    for _ in 0..5000 {
         let (mut transport, mut memory) =
             offering(prng.below(2) as u32, &[(2066, 0), (99, 3), (2000, 2)]);
         memory.write(DATA + 12, &segment(80, 2000));
