@@ -17,7 +17,7 @@ use super::stack::ETHERNET_HEADER_BYTES;
 use super::tcp::Tcp;
 use super::transport::{self, Transport};
 use super::udp::{Datagram, UdpSocket};
-use crate::base::network_port::{Checksums, Frame};
+use crate::base::network_port::Checksums;
 use crate::base::tenant::Tenant;
 use crate::drivers::handlers::Operation;
 use core::net::IpAddr;
@@ -61,11 +61,6 @@ pub struct Inlet<'a> {
 
 impl Inlet<'_> {
     /// Hands a frame of a port to every interface on it that takes the frame.
-    pub fn on_frame(&mut self, port: usize, frame: Frame) {
-        self.on_carrier(port, Carrier::of_port(port, frame));
-    }
-
-    /// The same for a frame in anybody's memory.
     pub(super) fn on_carrier(&mut self, port: usize, carrier: Carrier) {
         let is_trusted = carrier.checksums() == Checksums::Trusted;
         let mut waiting = Some(carrier);

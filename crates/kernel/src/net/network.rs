@@ -5,6 +5,7 @@
 //! the device, so a flood on one port or for one tenant does not stop the others.
 
 use super::address::Prefix;
+use super::carrier::Carrier;
 use super::conflict::Conflict;
 use super::dhcp;
 use super::directory::Directory;
@@ -121,7 +122,7 @@ impl Network {
                     port.recycle(frame);
                     continue;
                 }
-                inlet.on_frame(index, frame);
+                inlet.on_carrier(index, Carrier::of_port(index, frame));
             }
         }
         for _ in 0..LOOPBACK_FRAMES_MAX {

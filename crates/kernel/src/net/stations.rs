@@ -2,6 +2,7 @@
 //!
 //! Limits: `STATIONS_MAX`, and `STATION_FRAMES_MAX` frames that wait for each; more are dropped and counted.
 
+use super::carrier::Carrier;
 use super::network::Network;
 use super::ports::Ports;
 use crate::base::metric::Usage;
@@ -198,7 +199,8 @@ impl Network {
             if offload != Offload::Nothing {
                 frame.checksums = Checksums::Trusted;
             }
-            self.inlet(now, ports, handlers).on_frame(port, frame);
+            self.inlet(now, ports, handlers)
+                .on_carrier(port, Carrier::of_port(port, frame));
         }
         true
     }
