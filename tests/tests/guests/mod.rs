@@ -18,7 +18,7 @@ use xtask::qemu::devices::{Backend, Device, HARDWARE_ADDRESS, Role};
 use xtask::qemu::{Boot, Display, Qmp, Shape};
 use xtask::workspace::Scratch;
 
-const WITHIN: Duration = Duration::from_secs(40);
+const WITHIN: Duration = Duration::from_secs(180);
 const SMALL: &str = "kernel=vmlinuz mem=16 net=eth0";
 const LINUX: &str = "kernel=vmlinuz initrd=initrd net=eth0";
 

@@ -82,6 +82,10 @@ fn sixty_four_machines_follow_their_zones_and_come_back_after_a_reboot() -> Resu
 /// Time is counted in instructions, so the load of the host does not matter.
 #[test]
 fn a_machine_over_its_quotas_costs_its_neighbour_less_than_a_tenth() -> Result<()> {
+    if !form::is_long() {
+        form::say_skipped("it counts instructions; `cargo xtask test --long` runs it");
+        return Ok(());
+    }
     let mut node = Node::boot(
         shape().cores(1).device(&["-icount", "shift=1,sleep=on"]),
         System::Small,
@@ -120,9 +124,7 @@ fn a_machine_over_its_quotas_costs_its_neighbour_less_than_a_tenth() -> Result<(
         Ok((denied.iter().filter(|count| **count > 0).count() == quotas.len()).then_some(()))
     })?;
     println!("sums, reads, frames: {alone:?} alone");
-    if form::is_long() {
-        println!("{:?} beside the greedy machine", work(&mut node)?);
-    }
+    println!("{:?} beside the greedy machine", work(&mut node)?);
     node.ask("scalability rule add greedy limit cpu 2")?;
     let beside = work(&mut node)?;
     println!("{beside:?} when that has 2 % of the core");
