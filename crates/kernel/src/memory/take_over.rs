@@ -162,9 +162,9 @@ fn map_running_stack(space: &mut AddressSpace, frames: &mut Frames) -> Result<()
 fn map_heap(space: &mut AddressSpace, frames: &mut Frames) -> Result<(u64, u64), MemoryError> {
     const LEAST: u64 = 10 << 20;
     /// What a node of a cluster needs, where it leaves most of the memory to others.
-    const USUAL: u64 = 24 << 20;
+    const USUAL: u64 = 30 << 20;
     let free = frames.free_bytes();
-    let usual = USUAL.min(free * 3 / 8);
+    let usual = USUAL.min(free * 2 / 5);
     let bytes = (free / 4)
         .max(usual)
         .clamp(LEAST, HEAP_BYTES_MAX as u64)

@@ -18,7 +18,7 @@ use core::fmt;
 
 /// Raise it when a command is added or does something else than before, and say so there (`Command::since`): a node that
 /// does not know the version stops there, instead of deriving another state than the others.
-const VERSION: u8 = 2;
+const VERSION: u8 = 3;
 /// Of entries with nothing newer, so that older nodes can go on.
 const FIRST_VERSION: u8 = 1;
 pub(super) const HEADER_BYTES: usize = 28;
@@ -111,6 +111,7 @@ pub fn expire() -> Vec<u8> {
 
 /// An entry as a node reads it.
 pub struct Entry<'a> {
+    pub version: u8,
     pub protocol: Protocol,
     pub is_transaction: bool,
     pub database: u8,
@@ -136,6 +137,7 @@ impl<'a> Entry<'a> {
             return Err(BadEntry::Malformed);
         }
         Ok(Self {
+            version,
             protocol: if flags & RESP3 == 0 {
                 Protocol::Resp2
             } else {

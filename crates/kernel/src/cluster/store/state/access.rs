@@ -45,6 +45,8 @@ pub struct Writing<'a> {
     pub now: u64,
     pub seed: u64,
     pub(super) quota: u64,
+    /// Of the entry.
+    pub(super) version: u8,
 }
 
 impl Writing<'_> {

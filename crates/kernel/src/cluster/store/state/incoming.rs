@@ -59,7 +59,9 @@ impl Writing<'_> {
     pub fn restore(&mut self, name: i64, bytes: usize) -> Result<usize, RestoreError> {
         self.state.incoming_of(name, bytes)?;
         let incoming = self.state.incoming.take().unwrap_or_default();
-        let mut restore = Restore::in_place_of(self.state, self.quota);
+        // The last write takes a full store a little over its quota, and its backup has to fit again.
+        let margin = if self.version < 3 { 0 } else { self.quota / 8 };
+        let mut restore = Restore::in_place_of(self.state, self.quota.saturating_add(margin));
         for piece in incoming.pieces {
             restore.push(&piece)?;
         }

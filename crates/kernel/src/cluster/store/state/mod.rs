@@ -236,6 +236,7 @@ impl State {
                     now: self.clock,
                     seed: entry.stamp.seed.wrapping_add(index as u64),
                     quota: entry.stamp.quota,
+                    version: entry.version,
                     database: entry.database,
                     state: self,
                     clients,

@@ -108,6 +108,20 @@ fn a_backup_that_cannot_be_read_changes_nothing() {
 }
 
 #[test]
+fn the_backup_of_a_full_store_fits_into_it_again() {
+    let mut rig = Rig::new();
+    let client = rig.connect();
+    rig.quota = 44_500;
+    for key in [b"a", b"b", b"c", b"d"] {
+        send(&mut rig, client, &[b"SET", key, &[0; 10_000]]);
+    }
+    assert!(rig.state.bytes() > rig.quota);
+    let backup = snapshot(&mut rig.state, PIECE);
+    rig.ask(client, "FLUSHALL");
+    assert_eq!(load(&mut rig, client, &backup), ":4");
+}
+
+#[test]
 fn a_restore_that_nobody_ends_gives_its_memory_back() {
     let backup = snapshot(&mut filled().state, PIECE);
     let mut rig = Rig::new();
@@ -170,5 +184,5 @@ fn nodes_that_do_not_know_backups_stop_only_where_there_is_one() {
     rig.ask(client, "SET a 1\r\nRAYOS.RESTORE 1 0");
     rig.ask(client, "SET a 1");
     let versions: Vec<u8> = rig.log.iter().map(|entry| entry[0]).collect();
-    assert_eq!(versions, [2, 1]);
+    assert_eq!(versions, [3, 1]);
 }
