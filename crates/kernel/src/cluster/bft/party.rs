@@ -12,15 +12,20 @@ use super::message::Message;
 use super::recovery::Recovery;
 use super::statement::{Signer, Tag};
 use super::{BFT_REPLIES_MAX, EraNumber, Sequence};
-use crate::base::time::Instant;
+use crate::base::time::{Duration, Instant};
 use crate::cluster::raft::Unreadable;
 use crate::storage::log::Durable;
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 
+/// Members say every second how far they are.
+const SILENCE: Duration = Duration::from_secs(3);
+
 pub struct Party {
     pub bft: Bft,
     liar: Option<Liar>,
+    /// When each node's last message with a right MAC came.
+    heard: BTreeMap<u8, Instant>,
     /// Of nodes in other eras, by their numbers.
     credits: BTreeMap<u8, Credit>,
     /// Who has brought this node further in a past era, and is asked for the next one.
@@ -34,6 +39,7 @@ impl Party {
         Ok(Self {
             bft: Bft::resume(recovery.finish(&start)?, start, now),
             liar: None,
+            heard: BTreeMap::new(),
             credits: BTreeMap::new(),
             guide: None,
             ready: VecDeque::new(),
@@ -48,6 +54,12 @@ impl Party {
 
     pub const fn is_lying(&self) -> bool {
         self.liar.is_some()
+    }
+
+    /// Is that member this node, or was it heard just now?
+    pub fn is_present(&self, now: Instant, node: u8) -> bool {
+        let heard = self.heard.get(&node);
+        node == self.bft.start.own.node || heard.is_some_and(|at| now.since(*at) < SILENCE)
     }
 
     /// Takes what the transport says is from that node.
@@ -71,9 +83,9 @@ impl Party {
         Ok(())
     }
 
-    fn on_sealed(&mut self, from: u8, tag: &Tag, bytes: &[u8]) -> Result<(), Unreadable> {
+    fn on_sealed(&mut self, node: u8, tag: &Tag, bytes: &[u8]) -> Result<(), Unreadable> {
         let bft = &mut self.bft;
-        let from = bft.lineage.present().members.signer(from);
+        let from = bft.lineage.present().members.signer(node);
         let Some(from) = from.filter(|from| *from != bft.me && bft.is_active()) else {
             return Ok(());
         };
@@ -83,6 +95,7 @@ impl Party {
             bft.counters.forged += 1;
             return Ok(());
         }
+        self.heard.insert(node, bft.now);
         if let Some(liar) = &mut self.liar {
             liar.hear(bytes);
         }

@@ -138,8 +138,12 @@ fn status(_: Option<u64>, around: &Around, report: &mut Report) -> Result<(), Fa
     fields
         .value("view", view.view)
         .value("waiting", view.requests);
+    let members = running.members().list().iter();
+    let present = members.filter(|it| running.party.is_present(around.now(), it.node));
     if let Some(trouble) = view.trouble {
         fields.value("problem", format_args!("{trouble}"));
+    } else if present.count() < view.sizes.quorum {
+        fields.text("problem", "too few members answer; see bft views");
     }
     if running.party.is_lying() {
         fields.text("lies", "yes; see bft inject");
@@ -231,14 +235,14 @@ fn views(_: Option<u64>, around: &Around, report: &mut Report) -> Result<(), Fai
     let view = running.party.bft.view();
     let mut table = report.table(
         "members",
-        columns![node entries leads wants_view was_caught_lying],
+        columns![node answers has_written leads wants_view was_caught_lying],
     );
     for member in running.party.bft.members() {
         let wants = member
             .wants
             .filter(|wants| *wants >= view.view && view.is_changing);
         table.row(cells! {
-            member.member.node, member.entries,
+            member.member.node, Value::Bool(running.party.is_present(around.now(), member.member.node)), member.entries,
             Value::Bool(member.signer == view.leader && !view.is_changing),
             wants.map_or(Value::Unknown, Value::from), Value::Bool(member.is_liar)
         });

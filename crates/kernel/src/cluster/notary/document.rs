@@ -33,6 +33,13 @@ impl Document {
         self.lineage.founders().name()
     }
 
+    /// The members after this entry's batch, which may have changed them.
+    pub fn next_members(&self) -> Members {
+        let mut lineage = self.lineage.clone();
+        lineage.push(self.certificate.checkpoint.clone());
+        lineage.present().members.clone()
+    }
+
     pub fn author(&self) -> u8 {
         let members = &self.lineage.present().members;
         members.node(self.certificate.author).unwrap_or_default()
@@ -150,7 +157,7 @@ mod tests {
         for text in ["two", "three"] {
             founder.append(now, text.as_bytes()).expect("there is room");
         }
-        for turn in 0..100 {
+        for turn in 0..1000 {
             let (now, from) = (Instant::from_nanos(turn * 10_000_000), turn as usize % 2);
             let (party, log) = &mut nodes[from];
             party.bft.check_here();

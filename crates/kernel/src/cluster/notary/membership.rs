@@ -105,8 +105,15 @@ fn consent(change: Option<Change>) -> Result<Then, Failure> {
         let agreeing = state.consents.iter().filter(|it| Some(it.1) == change);
         let quorum = Sizes::of(state.numbers.len()).quorum;
         match agreeing.count() {
-            _ if change.is_none() => cx.say(format_args!("this node agrees to no change")),
-            _ if state.agreed == change => cx.say(format_args!("agreed: the members have changed")),
+            _ if change.is_none() => cx.say(format_args!("this node's consent is withdrawn")),
+            _ if state.agreed == change => {
+                let Sizes {
+                    members, quorum, ..
+                } = document.next_members().sizes();
+                cx.say(format_args!(
+                    "agreed; from now on, {quorum} of {members} members must sign"
+                ));
+            }
             0 => return Err("the members have changed meanwhile; see bft members".into()),
             count => cx.say(format_args!(
                 "{count} of {quorum} agree; run the same command on other members"
