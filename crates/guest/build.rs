@@ -2,9 +2,7 @@
 
 fn main() {
     println!("cargo::rerun-if-changed=link.ld");
-    println!(
-        "cargo::rustc-link-arg=-T{}/link.ld",
-        env!("CARGO_MANIFEST_DIR")
-    );
+    let folder = std::env::var("CARGO_MANIFEST_DIR").unwrap_or_default();
+    println!("cargo::rustc-link-arg=-T{folder}/link.ld");
     println!("cargo::rustc-link-arg=--oformat=binary");
 }

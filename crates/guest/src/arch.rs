@@ -198,7 +198,10 @@ pub fn transport(slot: usize) -> Option<MmioTransport<'static>> {
 pub struct Direct;
 
 fn layout(pages: usize) -> Layout {
-    Layout::from_size_align(pages * PAGE_SIZE, PAGE_SIZE).expect("a size that fits")
+    let Ok(layout) = Layout::from_size_align(pages * PAGE_SIZE, PAGE_SIZE) else {
+        panic!("{pages} pages do not fit into the address space");
+    };
+    layout
 }
 
 // SAFETY: pages come zeroed and aligned from the heap, and devices reach all memory at the same addresses.
@@ -206,7 +209,9 @@ unsafe impl Hal for Direct {
     fn dma_alloc(pages: usize, _: BufferDirection) -> (PhysAddr, NonNull<u8>) {
         // SAFETY: drivers ask for at least a page.
         let start = unsafe { alloc_zeroed(layout(pages)) };
-        (start as _, NonNull::new(start).expect("room in the heap"))
+        // Address 0 tells the driver that there is no room.
+        let pointer = NonNull::new(start).unwrap_or(NonNull::dangling());
+        (start as _, pointer)
     }
 
     unsafe fn dma_dealloc(_: PhysAddr, start: NonNull<u8>, pages: usize) -> i32 {
@@ -216,7 +221,7 @@ unsafe impl Hal for Direct {
     }
 
     unsafe fn mmio_phys_to_virt(address: PhysAddr, _: usize) -> NonNull<u8> {
-        NonNull::new(address as _).expect("an address")
+        unreachable!("only drivers for PCI map registers, such as those at {address:#x}")
     }
 
     unsafe fn share(buffer: NonNull<[u8]>, _: BufferDirection) -> PhysAddr {

@@ -109,6 +109,9 @@ impl Network {
                 Socket::Dhcpv4(client) => {
                     if let Some(dhcpv4::Event::Configured(lease)) = client.poll() {
                         set_address(&mut self.interface, lease.address);
+                        if let Some(router) = lease.router {
+                            _ = self.interface.routes_mut().add_default_ipv4_route(router);
+                        }
                     }
                 }
                 Socket::Tcp(socket) if !socket.is_open() => _ = socket.listen(80),

@@ -49,7 +49,8 @@ fn what_scenarios_ask_is_answered_in_json_too() {
                 continue;
             };
             let is_an_end = ["poweroff", "reboot"].contains(&command.line.as_str());
-            if is_an_end || command.line.trim() == ";" {
+            let asks_for_text = command.line.ends_with("| text");
+            if is_an_end || asks_for_text || command.line.trim() == ";" {
                 continue;
             }
             let (answers, has_succeeded) = run(&mut world, &command.line);

@@ -165,11 +165,13 @@ fn a_service_starts_after_those_that_it_depends_on() {
     let file = |job: &str| {
         format!(
             " site:\n  image: sleep\n  depends_on:\n   job:\n    condition: service_completed_successfully\n \
-        job:\n  restart: no\n  image: {job}"
+        job:\n  image: {job}"
         )
     };
     node.apply(&file("hello\n  depends_on: [site]"), "cycle");
     node.apply(&file("trap"), "service site: depends on job: ");
     node.expect("containers inspect site", "state created");
     node.apply(&file("hello"), "replaced job started site");
+    node.expect("containers inspect job", "state exited");
+    node.apply(&file("trap"), "service site: depends on job: ");
 }

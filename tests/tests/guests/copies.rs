@@ -103,6 +103,9 @@ fn a_web_server_is_cloned_saved_and_moved_with_its_disk_and_connections() -> Res
     first.tell("web", "write 1")?;
     let mut client = Client::connect(&lab, 9)?;
     assert_eq!(client.get()?, 1);
+    first.refuses("storage delete web", "stop it first")?;
+    // It leaves neither its name nor its volume in the way of the next.
+    first.refuses("vm clone web copy net=absent", "has that name")?;
     for host in 10..13 {
         let begun = Instant::now();
         first.ask(&format!("vm clone web copy mac=0200000000{host:02x}"))?;

@@ -37,6 +37,8 @@ fn a_stock_linux_boots_answers_and_leaves_nothing() -> Result<()> {
         ])?;
         node.ask("vm type one 'sleep 10; echo woke $?'")?;
         node.printed("one", "woke 0")?;
+        node.ask("vm type one reboot -f")?;
+        node.printed("one", MARKER)?;
     }
     node.ask("vm stop one")?;
     node.expect("vm list", "powered off")?;

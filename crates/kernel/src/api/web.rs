@@ -112,6 +112,7 @@ impl Web {
         };
         while let Some((place, subject)) = self.api.live.next_newcomer() {
             let permit = around.authorize(&Wanted {
+                arguments: &[],
                 subject,
                 command,
                 action: &command.actions[0],

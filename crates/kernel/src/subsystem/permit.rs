@@ -10,6 +10,7 @@ pub struct Wanted<'a> {
     pub subject: Subject,
     pub command: &'static Command,
     pub action: &'static Action,
+    pub arguments: &'a [&'a str],
     /// As it was typed.
     pub line: &'a str,
 }

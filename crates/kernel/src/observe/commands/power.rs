@@ -56,7 +56,7 @@ fn switch(
     }
     match (call.text(0), schedule::movable_count(around)) {
         (None, 1..) => Err(
-            "this node runs scheduled containers; add drain to move them first, or force".into(),
+            "this node runs scheduled containers; add drain to migrate or replace them first, or force".into(),
         ),
         (Some(DRAIN), _) if schedule::has_replicas_here(around) => Ok(Then::Wait(Task::new(
             DRAIN_WITHIN,

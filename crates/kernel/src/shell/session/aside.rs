@@ -83,6 +83,7 @@ impl Session {
                 subject: self.asker.subject,
                 command,
                 action: &command.actions[0],
+                arguments: &[path],
                 line: &self.line,
             })
         });

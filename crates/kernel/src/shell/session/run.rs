@@ -163,6 +163,7 @@ impl Asking<'_> {
             subject: self.asker.subject,
             command: named,
             action,
+            arguments: call.arguments,
             line: command.source,
         })?;
         around.look();

@@ -138,12 +138,12 @@ impl Update {
         needs: &Needs,
         state: State,
     ) -> Result<&'static str, Failure> {
-        if state.is_alive() || (state, service.restart) == (State::Exited, Restart::Never) {
-            return Ok("unchanged");
-        }
         for (name, goal) in needs {
             let outcome = wait_for(cx, name, *goal).await;
             outcome.map_err(|why| format!("depends on {name}: {why}"))?;
+        }
+        if state.is_alive() || (state, service.restart) == (State::Exited, Restart::Never) {
+            return Ok("unchanged");
         }
         begin(cx, &service.name).await?;
         let is_replaced = self.outdated.iter().any(|it| it.0.name == service.name);

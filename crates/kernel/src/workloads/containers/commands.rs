@@ -111,8 +111,8 @@ fn create_only(call: &Call<'_>, _: &mut Around, _: &mut Report) -> Result<Then, 
 
 fn new_container(call: &Call<'_>, is_started: bool) -> Result<Then, Failure> {
     let subject = call.subject;
-    let (image, words) =
-        super::docker::split_image(call.arguments).ok_or_else(|| call.misses(0))?;
+    let (image, words) = super::docker::split_image(call.arguments)
+        .ok_or("missing IMAGE; every option but -d takes a value")?;
     let mut settings = Settings::parse(image, &words)?;
     Ok(Then::wait(LIMIT, async move |mut cx| {
         cx.until(files::is_ready).await;

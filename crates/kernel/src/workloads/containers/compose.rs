@@ -134,6 +134,12 @@ pub fn parse(text: &str) -> Result<Vec<(Settings, Needs)>, String> {
                 first.name
             ));
         };
+        let as_job = (rest[next].name.clone(), Goal::Completed);
+        if rest.iter().any(|it| it.needs.contains(&as_job)) {
+            // It runs once, unless the file says something else.
+            let once = ["--restart", "never"].map(String::from);
+            rest[next].options.splice(..0, once);
+        }
         let needs = core::mem::take(&mut rest[next].needs);
         let (settings, _) = rest.remove(next).settings()?;
         sorted.push((settings, needs));

@@ -32,6 +32,9 @@ fn remove(call: &Call<'_>, _: &mut Around, _: &mut Report) -> Result<Then, Failu
         return Err(call.misses(0));
     }
     Ok(Then::wait(LIMIT, async move |mut cx| {
+        for name in &names {
+            cx.with(|around, _| around.get_mut::<super::Containers>().find(name).map(drop))?;
+        }
         for name in names {
             if is_forced {
                 halt(&mut cx, &name).await;

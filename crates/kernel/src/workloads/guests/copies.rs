@@ -80,10 +80,7 @@ pub fn clone(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<The
             settings.set(&format!("disk={name}"));
         }
         let took = with_guests(&mut cx, |guests, around| {
-            guests.add(around.now(), settings)?;
-            // It runs what was measured for the original.
-            guests.find(&name)?.digest = Some(claim.digest);
-            guests.switch_on(around, &name, parts, (Subject::KERNEL, claim.digest))?;
+            guests.start_clone(around, settings, parts, claim.digest)?;
             Ok::<_, Failure>(around.now().since(begun))
         })?;
         cx.say(format_args!(
@@ -92,6 +89,29 @@ pub fn clone(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<The
         ));
         Ok(())
     }))
+}
+
+impl Guests {
+    /// If it cannot run, neither it nor its new volume stays.
+    fn start_clone(
+        &mut self,
+        around: &mut Around,
+        settings: Settings,
+        parts: Parts,
+        digest: Digest,
+    ) -> Result<(), Failure> {
+        let (name, has_disk) = (settings.name.clone(), !settings.volume.is_empty());
+        let started = self.add(around.now(), settings).and_then(|()| {
+            // It runs what was measured for the original.
+            self.find(&name)?.digest = Some(digest);
+            let on = self.switch_on(around, &name, parts, (Subject::KERNEL, digest));
+            on.map(drop).inspect_err(|_| self.remove(&name))
+        });
+        if started.is_err() && has_disk {
+            self.desk.change(around, Change::Delete { name });
+        }
+        started
+    }
 }
 
 pub fn snapshot(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {

@@ -2,6 +2,7 @@
 //!
 //! The files go to their places piece by piece. See Documentation/arch/x86/boot.rst of Linux.
 
+use super::acpi::{RESET, RESET_PORT};
 use crate::base::virtual_processor::{RSI, State};
 use crate::memory::guest::GuestMemory;
 use alloc::vec::Vec;
@@ -14,6 +15,17 @@ pub const COMMAND_LINE_MAX: usize = 2047;
 const LOW_END: usize = 0x9_fc00;
 pub const TABLES: usize = 0xe_0000;
 const HIGH: usize = 0x10_0000;
+/// With hardware-reduced ACPI, Linux reboots by a jump to where a BIOS would begin.
+const RESET_VECTOR: usize = 0xf_fff0;
+/// `mov dx, RESET_PORT; mov al, RESET; out dx, al`
+const RESET_CODE: [u8; 6] = [
+    0xba,
+    RESET_PORT as u8,
+    (RESET_PORT >> 8) as u8,
+    0xb0,
+    RESET,
+    0xee,
+];
 
 /// Offsets in the kernel's header, which is a part of the parameters.
 const SECTORS: usize = 0x1f1;
@@ -115,6 +127,7 @@ impl Loader {
         put(PARAMETERS + LINE, &(COMMAND_LINE as u32).to_le_bytes());
         put(COMMAND_LINE, command_line.as_bytes());
         put(TABLES, tables);
+        put(RESET_VECTOR, &RESET_CODE);
         put(PARAMETERS + ROOT_TABLE, &(TABLES as u64).to_le_bytes());
         let ranges = [(0, LOW_END, 1_u32), (LOW_END, HIGH, 2), (HIGH, end, 1)];
         put(PARAMETERS + RANGES, &[ranges.len() as u8]);

@@ -47,10 +47,9 @@ use crate::base::subject::Subject;
 use crate::base::time::Instant;
 use crate::cluster::bulk::BulkId;
 use crate::limits::JOBS_MAX;
-use crate::memory::guest::NO_MEMORY;
 use crate::net::stations::STATION_BYTES_MAX;
 use crate::security::Security;
-use crate::subsystem::{Around, Entry, Failure, Reply, Subsystem};
+use crate::subsystem::{Around, Entry, Failure, Reply, Subsystem, Wanted};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
@@ -174,7 +173,9 @@ impl Guests {
             .sum::<usize>()
             > around.spare_bytes()
         {
-            return Err(NO_MEMORY.into());
+            return Err(
+                "the node's heap has no room for another machine, about 2 MiB; see mem".into(),
+            );
         }
         // The event log is short: a guest must not fill it by rebooting.
         if by != Subject::KERNEL || guest.digest != Some(digest) {
@@ -258,6 +259,23 @@ impl Subsystem for Guests {
             .flatten()
             .chain(self.waiting.iter().map(|(at, _)| *at))
             .min()
+    }
+
+    /// A machine that runs would lose its disk, or find other contents than it has cached.
+    fn judge(&mut self, _: &mut Around, wanted: &Wanted<'_>) -> Result<(), Failure> {
+        let ("storage", "delete" | "restore", [volume, ..]) =
+            (wanted.command.name, wanted.action.name, wanted.arguments)
+        else {
+            return Ok(());
+        };
+        let mut on = self.all.iter().filter(|it| it.running().is_some());
+        match on.find(|it| it.settings.volume == **volume) {
+            Some(it) => Err(Failure::new(format_args!(
+                "virtual machine {} uses that volume; stop it first",
+                it.settings.name
+            ))),
+            None => Ok(()),
+        }
     }
 
     fn is_settled(&self, around: &Around) -> bool {

@@ -155,7 +155,7 @@ fn move_replica(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<
         None => {
             return storing(
                 Wish::Move(replica.id, node).set(),
-                format!("moving {name} to node {node}"),
+                format!("replacing {name} by a new container on node {node}"),
             );
         }
     };
