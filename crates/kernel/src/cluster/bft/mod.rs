@@ -82,7 +82,7 @@ limits! {
     BFT_LIAR_MEMORY = 64;
     /// Messages of one member whose signatures wait to be checked.
     BFT_UNCHECKED_MAX = 48;
-    /// Reads that wait for a quorum; one for each session.
+    /// Reads that wait for a quorum; each is repeated to all members.
     BFT_READS_MAX = 8;
     /// Bytes of proof for all changes of the members; each certificate has them and must fit into an answer.
     BFT_LINEAGE_BYTES = 16 * 1024;
@@ -175,8 +175,8 @@ impl fmt::Display for Refusal {
             Self::Stopped => f.write_str("this node has stopped taking part; see bft status"),
             Self::Outsider => f.write_str("this node is not a member; see bft status"),
             Self::Reserved => f.write_str("this text is reserved for bft admit and bft remove"),
-            Self::TooManyReads => write!(f, "{BFT_READS_MAX} reads wait already; try again"),
-            Self::KeyInUse => f.write_str("a member has that key already; see bft members"),
+            Self::TooManyReads => write!(f, "{BFT_READS_MAX} reads are already waiting; try again"),
+            Self::KeyInUse => f.write_str("a member already has that key; see bft members"),
             Self::NoSuchMember(node) => write!(f, "node {node} is not a member; see bft members"),
             Self::LastMember => f.write_str("the last member cannot be removed"),
             Self::TooManyMembers => write!(f, "a ledger has at most {BFT_MEMBERS_MAX} members"),

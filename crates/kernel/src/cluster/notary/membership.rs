@@ -58,7 +58,7 @@ fn join(call: &Call<'_>, _: &mut Around, _: &mut Report) -> Result<Then, Failure
         match &mut notary.stage {
             Stage::Founding(_, founding) => founding.join(name),
             Stage::Running(_) => {
-                return Err("this node has a ledger already; see bft status".into());
+                return Err("this node already has a ledger; see bft status".into());
             }
             stage => return Err(stage.reason(notary.founders)),
         }

@@ -48,7 +48,7 @@ pub const ROWS: Rows = &[command(
         "resume" [NAME] "resume a paused virtual machine", ADMINISTER, change(resume);
         "display" [optional("NAME", Word::Text)] "show the screen of a virtual machine, or the shell; F12 switches",
             ADMINISTER, change(display);
-        "balloon" [NAME, required("SIZE", Word::Text)] "ask a virtual machine to use only so much memory",
+        "balloon" [NAME, required("SIZE", Word::Text)] "ask a virtual machine to limit its memory to SIZE",
             ADMINISTER, change(balloon);
         "clone" [NAME, required("NEW", Word::Text), any_number_of("OPTION", Word::Text)]
             "start a copy of a running virtual machine", ADMINISTER, change(copies::clone);

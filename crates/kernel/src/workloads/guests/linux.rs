@@ -49,8 +49,7 @@ const PAGE: usize = 4096;
 /// Where the code for 64 bits begins.
 const ENTRY: usize = 0x200;
 
-const TOO_SMALL: &str =
-    "too little memory for the kernel and its RAM disk; give the machine more with mem=";
+const TOO_SMALL: &str = "not enough memory for the kernel and its RAM disk; increase mem=";
 const NO_KERNEL: &str = "the kernel file is no Linux kernel for x86_64 (bzImage)";
 
 #[derive(Default)]

@@ -302,7 +302,7 @@ impl Subsystem for Guests {
                 ),
                 (
                     "vm_exits",
-                    "Times that a virtual machine has stopped to have something done.",
+                    "Exits of a virtual machine to the hypervisor.",
                     Value::Count(statistics.exits.iter().sum()),
                 ),
             ];

@@ -96,9 +96,7 @@ fn migrate(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then,
                     pause.unwrap_or_default()
                 ));
                 if broken > 0 {
-                    cx.say(format_args!(
-                        "connections that could not follow it: {broken}"
-                    ));
+                    cx.say(format_args!("connections reset: {broken}"));
                 }
                 Ok(())
             }

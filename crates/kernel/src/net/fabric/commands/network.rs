@@ -293,7 +293,7 @@ fn add_forward(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Res
                 forwards
                     .iter()
                     .any(|it| (it.protocol, it.port) == (protocol, port)),
-                "that port is forwarded already; see network nat",
+                "that port is already forwarded; see network nat",
             ),
             (
                 forwards.len() == PORT_FORWARDS_MAX,
