@@ -141,6 +141,7 @@ impl Kernel {
         let own = [
             around.machine.next_device_deadline(now),
             around.power_deadline(),
+            around.background_deadline(now),
         ];
         let own = own.into_iter().flatten();
         sessions.chain(subsystems).chain(own).min()
@@ -184,6 +185,7 @@ impl Kernel {
 
     /// Lines to commands to reports.
     fn shell(&mut self) {
+        self.around.step_background();
         // A line that comes in this tick runs in the next one.
         if self.sessions.iter().any(|(session, _)| session.may_run()) {
             self.look_at_sessions();

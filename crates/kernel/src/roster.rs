@@ -23,6 +23,7 @@ pub static ROSTER: &[Entry] = &[
     schedule::ENTRY,
     mesh::balancer::ENTRY,
     mesh::gateway::ENTRY,
+    resilience::settings::ENTRY,
     resilience::chronicle::ENTRY,
     observe::history::ENTRY,
     observe::profile::ENTRY,

@@ -10,10 +10,10 @@ use rayos_tests::lab::{BRIDGE, HOST, Lab};
 use super::*;
 
 /// One connection to a server that counts requests.
-struct Client(BufReader<TcpStream>);
+pub struct Client(BufReader<TcpStream>);
 
 impl Client {
-    fn connect(lab: &Lab, host: u8) -> Result<Self> {
+    pub fn connect(lab: &Lab, host: u8) -> Result<Self> {
         let stream = lab.within(|| {
             Ok(TcpStream::connect_timeout(
                 &([10, 78, 0, host], 80).into(),
@@ -24,7 +24,7 @@ impl Client {
         Ok(Self(BufReader::new(stream)))
     }
 
-    fn get(&mut self) -> Result<u64> {
+    pub fn get(&mut self) -> Result<u64> {
         self.0.get_mut().write_all(b"GET / HTTP/1.1\r\n\r\n")?;
         Ok((&mut self.0)
             .lines()
@@ -35,10 +35,10 @@ impl Client {
     }
 
     /// Asks without a pause while the machine moves; no request is lost or counted twice.
-    fn follow(&mut self, from: &mut Node, to: u8) -> Result<()> {
+    pub fn follow(&mut self, from: &mut Node, command: &str) -> Result<()> {
         let (mut count, mut longest) = (self.get()?, Duration::ZERO);
         std::thread::scope(|scope| {
-            let moving = scope.spawn(|| from.attempt(&format!("vm migrate web {to}")));
+            let moving = scope.spawn(|| from.attempt(command));
             while !moving.is_finished() {
                 let begun = Instant::now();
                 count += 1;
@@ -53,8 +53,8 @@ impl Client {
     }
 }
 
-/// Two nodes; their first ports are at the laboratory's bridge, the second ones at a bridge of their own.
-fn cluster(system: System) -> Result<(Lab, Node, Node)> {
+/// Their first ports are at the laboratory's bridge, the second ones at a bridge of their own.
+pub fn cluster<const N: usize>(system: System, settings: &str) -> Result<(Lab, [Node; N])> {
     let lab = Lab::new()?;
     lab.namespace()
         .ip(&format!("addr add 10.78.0.1/24 dev {BRIDGE}"))?;
@@ -80,18 +80,20 @@ fn cluster(system: System) -> Result<(Lab, Node, Node)> {
             ));
         }
         Node::boot(
-            shape.setting(&format!("node={node} cluster-key=for-the-guests")),
+            shape.setting(&format!(
+                "node={node} cluster-key=for-the-guests {settings}"
+            )),
             system,
         )
     };
-    let (mut first, second) = (boot(1)?, boot(2)?);
-    first.expect("cluster ping 2", "\"ok\":true")?;
-    Ok((lab, first, second))
+    let mut nodes = (1..=N as u8).map(boot).collect::<Result<Vec<_>>>()?;
+    nodes[0].expect("cluster ping 2", "\"ok\":true")?;
+    Ok((lab, nodes.try_into().ok().context("too few nodes")?))
 }
 
 #[test]
 fn a_web_server_is_cloned_saved_and_moved_with_its_disk_and_connections() -> Result<()> {
-    let (lab, mut first, mut second) = cluster(System::Small)?;
+    let (lab, [mut first, mut second]) = cluster(System::Small, "")?;
     first.all(&[
         "storage create web block 8M",
         "scalability zone create shop",
@@ -117,11 +119,16 @@ fn a_web_server_is_cloned_saved_and_moved_with_its_disk_and_connections() -> Res
         first.all(&["vm kill copy", "vm delete copy", "storage delete copy"])?;
     }
 
-    first.ask("vm snapshot web saved")?;
+    first.all(&[
+        "vm snapshot web saved",
+        "vm snapshot web spoilt",
+        "storage write spoilt 9000 changed",
+    ])?;
     assert_eq!(Client::connect(&lab, 9)?.get()?, 2);
     first.tell("web", "write 3")?;
     first.ask("vm kill web")?;
     first.refuses("vm restore web web", "no complete snapshot")?;
+    first.refuses("vm restore web spoilt", "damaged")?;
     first.all(&["vm restore web saved", "scalability rule add web deny GPU"])?;
     assert_eq!(client.get()?, 2);
 
@@ -132,10 +139,10 @@ fn a_web_server_is_cloned_saved_and_moved_with_its_disk_and_connections() -> Res
     ])?;
     first.refuses("vm migrate web 2", "already")?;
     second.ask("storage delete web")?;
-    client.follow(&mut first, 2)?;
+    client.follow(&mut first, "vm migrate web 2")?;
     first.expect_nothing_left()?;
     second.expect("scalability policies web", "deny GPU")?;
-    client.follow(&mut second, 1)?;
+    client.follow(&mut second, "vm migrate web 1")?;
     assert_eq!(first.tell("web", "read")?, "1");
 
     // It fills its disk while it moves.
@@ -159,7 +166,7 @@ fn linux_moves_while_it_serves() -> Result<()> {
         form::say_skipped("it takes a minute; `cargo xtask test --long` runs it");
         return Ok(());
     }
-    let (lab, mut first, mut second) = cluster(System::Debian)?;
+    let (lab, [mut first, mut second]) = cluster(System::Debian, "")?;
     first.start(
         "web",
         &format!(
@@ -172,7 +179,7 @@ fn linux_moves_while_it_serves() -> Result<()> {
         &format!("vm type web '{SERVER}'"),
     ])?;
     let mut client = poll::until("the server", WITHIN, || Ok(Client::connect(&lab, 9).ok()))?;
-    client.follow(&mut first, 2)?;
+    client.follow(&mut first, "vm migrate web 2")?;
     second.ask("vm stop web")?;
     first.expect_nothing_left()
 }

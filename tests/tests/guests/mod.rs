@@ -4,6 +4,7 @@ mod copies;
 mod devices;
 mod linux;
 mod networks;
+mod scheduled;
 mod zones;
 
 use std::ops::{Deref, DerefMut};

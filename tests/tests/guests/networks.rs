@@ -1,11 +1,31 @@
-//! A Linux guest in a virtual network.
+//! Guests in virtual networks.
 
 use anyhow::Result;
 use rayos_tests::form;
 use xtask::guest::System;
 use xtask::serve_once::serve_once;
 
-use super::{Node, shape};
+use super::{Guest, Node, WITHIN, shape};
+
+#[test]
+fn machines_come_back_with_their_network_and_their_addresses() -> Result<()> {
+    let mut node = Node::boot(shape(), System::Small)?;
+    node.all(&[
+        "network create web --nat",
+        "network create lan --uplink eth0",
+        "vm create late kernel=vmlinuz mem=16 net=web",
+    ])?;
+    node.start("early", "kernel=vmlinuz mem=16 net=web")?;
+    node.printed("early", "10.88.0.2/24")?;
+    node.ask("vm start late")?;
+    node.printed("late", "10.88.0.3/24")?;
+    node.ask("poweroff")?;
+    node.session.wait_for_end(WITHIN)?;
+    node.shell = Guest::boot_plain(&node.shape)?;
+    node.printed("late", "10.88.0.3/24")?;
+    node.expect("network", "bridged")?;
+    node.ping("10.88.0.2")
+}
 
 #[test]
 fn a_network_with_nat_gives_linux_an_address_a_name_and_a_way_out() -> Result<()> {

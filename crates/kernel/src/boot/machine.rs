@@ -295,6 +295,10 @@ impl Machine for Metal {
         sched::jobs::take_ended()
     }
 
+    fn runs_guests(&self) -> bool {
+        crate::arch::svm::obstacle().is_none()
+    }
+
     fn virtual_processor(
         &mut self,
         memory: &mut GuestMemory,

@@ -44,6 +44,7 @@ mod icmp;
 pub mod inlet;
 pub mod interface;
 pub mod ip;
+mod kept;
 mod links;
 pub mod neighbours;
 pub mod network;

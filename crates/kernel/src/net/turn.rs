@@ -9,7 +9,7 @@ use crate::base::membership::CLUSTER_PREFIX;
 use crate::base::metric::Usage;
 use crate::base::network_port::NetworkPort;
 use crate::base::time::Instant;
-use crate::subsystem::{Around, Entry, Machine, Subsystem};
+use crate::subsystem::{Around, Entry, Machine, Saved, Subsystem};
 use alloc::boxed::Box;
 
 /// The part that buffers of TCP connections get of the memory beyond what a small machine
@@ -80,6 +80,16 @@ impl Subsystem for Network {
 
     fn next_deadline(&self, _: &Around) -> Option<Instant> {
         Network::next_deadline(self)
+    }
+
+    fn save(&self, saved: &mut Saved) {
+        self.save_fabric(saved);
+        self.save_rules(saved);
+    }
+
+    fn restore(&mut self, around: &mut Around, saved: &Saved) {
+        self.restore_fabric(around, saved);
+        self.restore_rules(around, saved);
     }
 
     fn visit_usages(&self, _: &Around, visit: &mut dyn FnMut(&Usage)) {

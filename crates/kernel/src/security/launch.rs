@@ -38,7 +38,7 @@ impl Security {
     }
 
     /// Measures a workload that the subject may start.
-    pub fn measure_launch(
+    fn measure_launch(
         &mut self,
         now: Instant,
         subject: Subject,
@@ -55,6 +55,26 @@ impl Security {
         }
         let allowed = event.text(what).outcome(Outcome::Allowed);
         self.audit.append(now, allowed);
+        Ok(())
+    }
+
+    /// Audits the start of a virtual machine. The event log is short, so it gets each digest only once.
+    pub fn measure_machine(
+        &mut self,
+        now: Instant,
+        subject: Subject,
+        name: &str,
+        digest: &Digest,
+    ) -> Result<(), &'static str> {
+        let what = format_args!("vm={name} sha256={}", Hex(digest));
+        if self.programs.contains(digest) {
+            let event = Event::new(Kind::Security, Did::Run, "vm").by(subject);
+            self.audit
+                .append(now, event.text(what).outcome(Outcome::Allowed));
+            return Ok(());
+        }
+        self.measure_launch(now, subject, "vm", what)?;
+        self.programs.insert(*digest);
         Ok(())
     }
 

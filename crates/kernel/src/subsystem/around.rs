@@ -8,7 +8,7 @@ use super::machine::Machine;
 use super::measurements::Collecting;
 use super::seen::Seen;
 use super::tick::TickView;
-use super::{Entry, LogArea, Route, Subsystem};
+use super::{Entry, Failure, LogArea, Reply, Route, Subsystem, Task};
 use crate::arch::view::{CpuView, InterruptsView};
 use crate::base::log::{Level, Log};
 use crate::base::machine::{BootView, PowerAction};
@@ -42,6 +42,9 @@ pub struct Around {
     /// What requests take, on the traces that they belong to.
     pub spans: Spans,
     pub jobs: Jobs,
+    /// Something has changed that `Subsystem::save` lists.
+    pub is_unsaved: bool,
+    pub(super) background: Vec<(Task, Reply<Result<(), Failure>>)>,
     pub(super) collecting: Cell<Collecting>,
     roster: &'static [Entry],
     places: Vec<Place>,
@@ -66,6 +69,8 @@ impl Around {
             seen: Box::default(),
             spans: Spans::new(1),
             jobs: Jobs::default(),
+            is_unsaved: false,
+            background: Vec::new(),
             collecting: Cell::default(),
             roster,
             places: Vec::with_capacity(roster.len()),

@@ -113,6 +113,11 @@ pub trait Machine: Any {
     ) -> Result<Box<dyn VirtualProcessor>, &'static str> {
         Err("virtual machines do not run in the simulator")
     }
+
+    /// Can it make such processors at all?
+    fn runs_guests(&self) -> bool {
+        false
+    }
     /// Takes samples of its cores; `None` where they are simulated.
     fn profiler(&self) -> Option<&dyn Profiler> {
         None

@@ -6,6 +6,7 @@
 
 mod answer;
 mod around;
+mod background;
 mod call;
 mod command;
 mod failure;
@@ -15,6 +16,7 @@ mod machine;
 mod measurements;
 pub mod options;
 mod permit;
+mod saved;
 mod seen;
 mod task;
 mod tick;
@@ -30,6 +32,7 @@ pub use log_area::LogArea;
 pub use machine::Machine;
 pub use measurements::Collecting;
 pub use permit::{Permit, Wanted};
+pub use saved::Saved;
 pub use seen::{Seen, SeenDisk};
 pub use task::{Cx, Last, Lender, Purpose, Said, Task, Terminal, Then};
 pub use tick::{PhaseView, TickView};
@@ -110,6 +113,12 @@ pub trait Subsystem: Any {
 
     /// What it has counted and timed, for monitoring.
     fn visit_measurements(&self, _around: &Around, _visit: &mut Visit<'_>) {}
+
+    /// Lists what it wants back after a reboot; it sets `Around::is_unsaved` when that changes.
+    fn save(&self, _saved: &mut Saved) {}
+
+    /// A disk has come into use: adds what was saved there and is not here yet.
+    fn restore(&mut self, _around: &mut Around, _saved: &Saved) {}
 
     /// The power is to go soon: what is not safe yet has to be.
     fn settle(&mut self) {}

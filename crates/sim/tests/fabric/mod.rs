@@ -3,6 +3,7 @@
 mod hostile;
 mod overlays;
 mod queues;
+mod reboots;
 mod routing;
 mod site;
 mod switching;

@@ -202,6 +202,7 @@ fn remove(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<T
 
 fn apply(around: &mut Around, change: Change) -> Result<Then, Failure> {
     around.get_mut::<Network>().firewall_mut().apply(change)?;
+    around.is_unsaved = true;
     Ok(Then::Done)
 }
 

@@ -1,6 +1,7 @@
 //! Classes of traffic, their queues, and the pace of a limited rate.
 
 use crate::base::time::{Duration, Instant};
+use serde::{Deserialize, Serialize};
 
 /// Queues of a port; higher ones go first. The classes have 1 to 6.
 pub const LANES: usize = 8;
@@ -21,7 +22,7 @@ pub const LANE_MARKS: [(&str, u8, u8); LANES] = [
     ("spanning tree", 56, 7),
 ];
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Class {
     Background = 1,
     Standard,
@@ -76,10 +77,11 @@ const CATCH_UP: Duration = Duration::from_millis(4);
 const BURST: Duration = Duration::from_millis(100);
 
 /// A rate. Unlike a token bucket it lets a frame of any size pass, and pays for it afterwards.
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Copy, Default, Serialize, Deserialize)]
 pub struct Pace {
     /// `None` is unlimited; never 0.
     pub bytes_per_s: Option<u64>,
+    #[serde(skip)]
     paid_at_ns: u64,
 }
 
@@ -95,7 +97,7 @@ impl Pace {
     pub fn time_of(&self, bytes: usize) -> Duration {
         Duration::from_nanos(
             self.bytes_per_s
-                .map_or(0, |rate| bytes as u64 * 1_000_000_000 / rate),
+                .map_or(0, |rate| bytes as u64 * 1_000_000_000 / rate.max(1)),
         )
     }
 

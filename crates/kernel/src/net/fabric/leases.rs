@@ -171,6 +171,19 @@ impl LeasePool {
         Ok(Some((to, self.reply(message, kind, address))))
     }
 
+    /// A lease from before a reboot; its host may use it for up to a whole term.
+    pub fn restore(&mut self, now: Instant, address: Ipv4Addr, hardware: Mac) {
+        let lease = GivenLease {
+            hardware,
+            name: String::new(),
+            is_bound: true,
+            expires: now,
+        };
+        if self.range.contains(&address.to_bits()) {
+            self.bind(now, (address, lease), None, None);
+        }
+    }
+
     fn has_spare(&self) -> bool {
         self.all.len() + SWITCH_PORTS_MAX.min(self.range.len() / 4) < self.range.len()
     }

@@ -17,6 +17,7 @@ mod egress;
 mod flows;
 mod headers;
 mod junction;
+mod kept;
 mod leases;
 mod loss;
 mod mirror;
@@ -135,6 +136,8 @@ pub struct Fabric {
     is_configured: bool,
     /// Settings or links have changed, and `Path::settle` has not run yet.
     is_changed: bool,
+    /// A client has spoken with a DHCP server since the last tick.
+    has_leased: bool,
     /// The next tick has work.
     has_more: bool,
     serve_at: Option<Instant>,
@@ -166,6 +169,7 @@ impl Fabric {
             firewall_version: 0,
             is_configured: false,
             is_changed: true,
+            has_leased: false,
             has_more: false,
             serve_at: None,
             sweep_at: Instant::ZERO,

@@ -5,6 +5,7 @@ use super::headers::Mac;
 use super::queues::PortQueues;
 use alloc::string::String;
 use alloc::vec::Vec;
+use serde::{Deserialize, Serialize};
 
 /// Where a frame comes from or goes to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -51,7 +52,7 @@ impl PortKind {
     }
 }
 
-#[derive(Clone)]
+#[derive(Clone, Serialize, Deserialize)]
 pub struct PortSettings {
     /// The VLAN of frames without a tag.
     pub untagged: Option<u16>,

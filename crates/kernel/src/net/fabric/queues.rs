@@ -6,6 +6,7 @@ use super::packet::{Packet, PacketList, PacketStore};
 use crate::base::time::Instant;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
+use serde::{Deserialize, Serialize};
 
 /// FQ-CoDel hashes flows into so many queues, which follow those of the classes.
 const FLOW_LANES: usize = 128;
@@ -13,7 +14,7 @@ const FRAME_BYTES: usize = 1514;
 /// What a weight of 1 may send in a round of DRR.
 const QUANTUM_BYTES: i64 = 256;
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub enum Discipline {
     #[default]
     Priority,

@@ -21,6 +21,7 @@ use crate::net::packet::Direction;
 use crate::net::packet::protocol::{ICMP, TCP, UDP};
 use crate::net::transport::quote;
 use core::net::{IpAddr, Ipv4Addr, SocketAddrV4};
+use serde::{Deserialize, Serialize};
 
 /// Types of ICMP errors, and a code of the first.
 const UNREACHABLE: u8 = 3;
@@ -31,7 +32,7 @@ const FRAGMENTATION_NEEDED: u8 = 4;
 const QUOTED_BYTES_MAX: usize = 548;
 
 /// A port of the node's outside address that leads to a host of a network.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Serialize, Deserialize)]
 pub struct PortForward {
     pub protocol: u8,
     pub port: u16,

@@ -39,6 +39,7 @@ impl Path<'_> {
         let answer = match &mut gateway.leases {
             Some(leases) if own.port() == leases::SERVER_PORT => {
                 let workload = port.hardware.map(|_| port.name.as_str());
+                self.fabric.has_leased = true;
                 leases.answer(self.now, (key.from, workload), request)?
             }
             _ => {

@@ -20,6 +20,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::net::Ipv4Addr;
+use serde::{Deserialize, Serialize};
 use smoltcp::wire::EthernetAddress;
 
 pub const NO_NETWORK: &str = "no network has that name; see network list";
@@ -29,7 +30,7 @@ pub const NO_PORT: &str = "no port has that name; see network ports";
 const NAME_BYTES_MAX: usize = 15;
 
 /// What `network create` asks for.
-#[derive(Default)]
+#[derive(Clone, Default, Serialize, Deserialize)]
 pub struct NetworkPlan {
     pub uplinks: Vec<String>,
     pub subnet: Option<Prefix>,
@@ -40,7 +41,7 @@ pub struct NetworkPlan {
     pub is_direct: bool,
     /// Of its spanning tree, if it has one.
     pub priority: Option<u16>,
-    pub ageing: Option<Duration>,
+    pub ageing_ms: Option<u64>,
     pub limit: Pace,
     /// This machine's number in its cluster.
     pub node: Option<u8>,
@@ -152,7 +153,8 @@ impl Path<'_> {
         ])?;
         let mut switch = Switch::new(name, NetworkState::Active);
         (switch.is_direct, switch.limit) = (plan.is_direct, plan.limit);
-        switch.ageing = plan.ageing.unwrap_or(switch.ageing);
+        switch.ageing = plan.ageing_ms.map_or(switch.ageing, Duration::from_millis);
+        switch.plan = plan.clone();
         // Locally administered.
         let hardware = Mac(2 << 40 | self.inlet.out.stack.prng.next_u64() >> 24);
         switch.tree = plan

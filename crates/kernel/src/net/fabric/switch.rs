@@ -6,6 +6,7 @@ use super::headers::Mac;
 use super::leases::LeasePool;
 use super::mirror::MirrorRing;
 use super::port::{Attachment, PortKind};
+use super::setup::NetworkPlan;
 use super::spanning_tree::{PortRole, PortState, SpanningTree};
 use super::tunnel::Tunnel;
 use super::{CARDS, Fabric};
@@ -64,6 +65,8 @@ pub struct Gateway {
 
 pub struct Switch {
     pub name: String,
+    /// What it was created with.
+    pub plan: NetworkPlan,
     /// What commands have made it: active, suspended, deactivating or destroyed.
     pub wanted: NetworkState,
     pub is_direct: bool,
@@ -81,6 +84,7 @@ impl Switch {
     pub fn new(name: &str, wanted: NetworkState) -> Self {
         Self {
             name: name.into(),
+            plan: NetworkPlan::default(),
             wanted,
             is_direct: false,
             ageing: Duration::from_secs(300),

@@ -71,6 +71,9 @@ impl Network {
     }
 
     pub(in crate::net) fn step_fabric(&mut self, around: &mut Around) {
+        around.is_unsaved |= self
+            .fabric_mut()
+            .is_some_and(|it| core::mem::take(&mut it.has_leased));
         if self
             .busy_fabric()
             .is_some_and(|it| it.sweep_at <= around.now())

@@ -3,7 +3,6 @@
 //! If the stream ends before the machine is whole, nothing of it stays. If it ends between that and the commit, this
 //! node cannot know whether the other one has given it up, so the machine stays here, paused.
 
-use super::Guests;
 use super::devices::link::Link;
 use super::devices::network_card::FRAMES_MAX;
 use super::machine::{DAMAGED, Parts};
@@ -11,6 +10,7 @@ use super::migration::bulk;
 use super::records::{Outline, Record, Records, Taken};
 use super::settings::Settings;
 use super::volumes::{self, Transfer, Transferred, WRITE};
+use super::{Guests, scheduled};
 use crate::base::log::Level;
 use crate::base::network_port::Offload;
 use crate::base::subject::Subject;
@@ -172,10 +172,14 @@ impl Arrival {
                 }
             }
             (Record::Commit, Stage::Whole(name)) => {
+                let settings = guests.get(name)?.settings.clone();
+                if let Some(has_arrived) = guests.check_expected(&settings)? {
+                    *has_arrived = true;
+                }
                 let running = guests.find(name)?.running_mut()?;
                 running.is_paused = number != 0;
                 running.link.iter_mut().for_each(Link::announce);
-                guests.kept.is_changed = true;
+                guests.is_changed = true;
                 around.note(
                     Level::Info,
                     "vm",
@@ -192,9 +196,12 @@ impl Arrival {
         &mut self,
         guests: &mut Guests,
         around: &mut Around,
-        outline: Outline,
+        mut outline: Outline,
     ) -> Result<(), Failure> {
-        let settings = Settings::parse(&outline.name, &outline.words)?;
+        let settings = Settings {
+            is_scheduled: outline.words.pop_if(|it| it == scheduled::MARK).is_some(),
+            ..Settings::parse(&outline.name, &outline.words)?
+        };
         guests.check_new(&settings)?;
         let parts = Parts::new(around, &settings, GuestMemory::new(settings.memory_bytes)?)?;
         if !settings.volume.is_empty() {
@@ -246,6 +253,7 @@ impl Arrival {
             settings,
             mut parts,
         ) = *machine;
+        guests.check_expected(&settings)?;
         parts.restore(saved)?;
         self.flush(guests, around)?;
         guests.add(around.now(), settings)?;
@@ -281,13 +289,15 @@ impl Arrival {
         let node = self.stream.node;
         match &self.stage {
             Stage::Committed(_) => {}
-            Stage::Whole(name) => around.note(
-                Level::Error,
-                "vm",
-                format_args!(
-                    "{name} is paused; resume it only if node {node} does not have it: {why}"
-                ),
-            ),
+            Stage::Whole(name) if guests.get(name).is_ok_and(|it| !it.settings.is_scheduled) => {
+                around.note(
+                    Level::Error,
+                    "vm",
+                    format_args!(
+                        "{name} is paused; resume it only if node {node} does not have it: {why}"
+                    ),
+                )
+            }
             _ => around.note(
                 Level::Warn,
                 "vm",

@@ -227,7 +227,7 @@ fn set_paused(call: &Call<'_>, around: &mut Around, is_paused: bool) -> Result<(
     ) {
         (true, true) => return Err("the machine is paused already".into()),
         (false, false) => return Err("the machine is not paused".into()),
-        _ => around.get_mut::<Guests>().kept.is_changed = true,
+        _ => around.get_mut::<Guests>().is_changed = true,
     }
     Ok(())
 }
@@ -307,7 +307,7 @@ fn kill(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Fa
         _ => guest.running_mut()?.ending = Some(Turn::Failed(KILLED)),
     }
     let name = guest.settings.name.clone();
-    around.get_mut::<Guests>().kept.is_changed = true;
+    around.get_mut::<Guests>().is_changed = true;
     Ok(Then::wait(LIMIT, async move |mut cx| {
         wait_until_off(&mut cx, &name, KILLED).await
     }))

@@ -17,6 +17,9 @@ use crate::storage::volumes::{Change, Kind, Name, VolumeOperation};
 use crate::subsystem::{Around, Call, Cx, Failure, Then};
 use alloc::format;
 
+/// The number of a snapshot's last record if the next chunk has the SHA-256 of those before; old ones have none.
+const HAS_DIGEST: u32 = 1;
+
 /// The snapshot of a machine's disk that belongs to a copy of the machine.
 fn disk_snapshot(of: &str) -> Result<Name, Failure> {
     let name = Name::format(format_args!("{of}-disk"));
@@ -32,6 +35,7 @@ pub fn clone(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<The
     let name = parse_name(call.text(1).unwrap_or_default())?;
     let mut settings = Settings {
         name: name.clone(),
+        is_scheduled: false,
         ..claim.settings.clone()
     };
     settings.choose_hardware(around.seed());
@@ -102,8 +106,6 @@ impl Guests {
     ) -> Result<(), Failure> {
         let (name, has_disk) = (settings.name.clone(), !settings.volume.is_empty());
         let started = self.add(around.now(), settings).and_then(|()| {
-            // It runs what was measured for the original.
-            self.find(&name)?.digest = Some(digest);
             let on = self.switch_on(around, &name, parts, (Subject::KERNEL, digest));
             on.map(drop).inspect_err(|_| self.remove(&name))
         });
@@ -119,7 +121,7 @@ pub fn snapshot(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<
     let name = parse_name(call.text(1).unwrap_or_default())?;
     Ok(Then::wait(LONG, async move |mut cx| {
         // Only what is written takes room in the pool.
-        let bytes = (claim.settings.memory_bytes / 64 * 65 + RECORD_BYTES_MAX)
+        let bytes = (claim.settings.memory_bytes / 64 * 65 + RECORD_BYTES_MAX + CHUNK_BYTES)
             .next_multiple_of(CHUNK_BYTES) as u64;
         change_volumes(
             &mut cx,
@@ -150,11 +152,11 @@ async fn save(cx: &mut Cx, claim: &Claim, name: &str) -> Result<(), Failure> {
         words: claim.settings.words.clone(),
         ..Outline::default()
     });
-    let mut written = 0;
+    let (mut written, mut hasher) = (0, Hasher::default());
     let mut write = async |cx: &mut Cx, records: &mut Records| {
         while records.bytes.len() >= CHUNK_BYTES {
             transfer(cx, Transfer::chunk(volume, WRITE, written), &records.bytes).await?;
-            records.bytes.drain(..CHUNK_BYTES);
+            hasher.update(records.bytes.drain(..CHUNK_BYTES).as_slice());
             written += 1;
         }
         next_tick(cx, Duration::ZERO).await
@@ -177,11 +179,14 @@ async fn save(cx: &mut Cx, claim: &Claim, name: &str) -> Result<(), Failure> {
             .await?;
         write(cx, &mut records).await?;
     }
-    records.put(Record::State, 0, &saved);
+    records.put(Record::State, HAS_DIGEST, &saved);
     records
         .bytes
         .resize(records.bytes.len().next_multiple_of(CHUNK_BYTES), 0);
     write(cx, &mut records).await?;
+    let mut last = hasher.finish().to_vec();
+    last.resize(CHUNK_BYTES, 0);
+    transfer(cx, Transfer::chunk(volume, WRITE, written), &last).await?;
     transfer(cx, Transfer::flush(volume.0), &[]).await?;
     if !claim.settings.volume.is_empty() {
         change_volumes(
@@ -240,13 +245,9 @@ async fn load(cx: &mut Cx, settings: &Settings, name: &str) -> Result<(Parts, Di
     let volume = cx.with(|around, _| volumes::find(around, name))?;
     let (mut records, mut hasher, mut parts) =
         (Records::default(), Hasher::default(), None::<Parts>);
-    for number in 0..volume.1.div_ceil(volumes::CHUNK_BLOCKS) {
-        let chunk = transfer(
-            cx,
-            Transfer::chunk(volume, VolumeOperation::Read, number),
-            &[],
-        )
-        .await?;
+    let read = |index| Transfer::chunk(volume, VolumeOperation::Read, index);
+    for index in 0..volume.1.div_ceil(volumes::CHUNK_BLOCKS) {
+        let chunk = transfer(cx, read(index), &[]).await?;
         hasher.update(chunk.bytes());
         records.add(chunk.bytes());
         while let Some((kind, number, bytes)) = records.take().map_err(|_| NO_SNAPSHOT)? {
@@ -268,8 +269,17 @@ async fn load(cx: &mut Cx, settings: &Settings, name: &str) -> Result<(Parts, Di
                     .ok_or(DAMAGED)?,
                 (Record::State, parts) => {
                     let mut parts = parts.take().ok_or(NO_SNAPSHOT)?;
+                    let digest = hasher.finish();
+                    if number == HAS_DIGEST
+                        && !transfer(cx, read(index + 1), &[])
+                            .await?
+                            .bytes()
+                            .starts_with(&digest)
+                    {
+                        return Err(DAMAGED.into());
+                    }
                     parts.restore(bytes)?;
-                    return Ok((parts, hasher.finish()));
+                    return Ok((parts, digest));
                 }
                 _ => return Err(NO_SNAPSHOT.into()),
             }

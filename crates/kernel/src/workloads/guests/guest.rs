@@ -79,6 +79,12 @@ impl Guest {
         }
     }
 
+    /// Another node has it now.
+    pub fn has_moved(&self) -> bool {
+        matches!(self.body, Body::Clearing(_, Afterwards::Forget))
+            || self.running().is_some_and(|it| it.has_moved)
+    }
+
     pub fn running(&self) -> Option<&Running> {
         match &self.body {
             Body::On(running) => Some(running),

@@ -5,12 +5,12 @@
 //!
 //! Invariant: the other node runs it only after this one has given it up for good.
 
-use super::Guests;
 use super::claim::{Claim, LONG, RARELY, change_volumes, next_tick, retry, transfer, with_guests};
 use super::commands::name_in;
 use super::processor::SLICE;
 use super::records::{EMPTY_PAGE, Outline, PAGES_A_TICK, Record, Records};
 use super::volumes::{CHUNK_BLOCKS, Transfer};
+use super::{Guests, scheduled};
 use crate::base::network_port::Offload;
 use crate::base::report::Report;
 use crate::base::time::{Duration, Instant};
@@ -37,7 +37,14 @@ pub fn bulk(around: &mut Around) -> Result<&mut Bulk, &'static str> {
         .ok_or("this node is in no cluster; boot it with node= and cluster-key=")
 }
 
-struct Departure {
+pub struct Moved {
+    took: Duration,
+    last_round_bytes: usize,
+    pub sent_bytes: usize,
+    pub downtime: Duration,
+}
+
+pub struct Departure {
     claim: Claim,
     stream: BulkId,
     /// The stream is closed when this is dropped.
@@ -54,45 +61,22 @@ struct Departure {
 }
 
 pub fn migrate(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
-    let (claim, now) = (Claim::new(around, name_in(call))?, around.now());
     let node = call.number(1).unwrap_or_default() as u8;
-    bulk(around)?;
-    if !around
-        .get::<Cluster>()
-        .peers()
-        .any(|peer| peer.node == node)
-    {
-        return Err("no other node has that number; see cluster".into());
-    }
-    let guests = around.get_mut::<Guests>();
-    guests.check_childless(&claim.settings.name)?;
-    let disk = claim
-        .running(guests)?
-        .disk
-        .as_ref()
-        .map(|it| (it.volume, it.blocks));
-    let unsent = Records::beginning_with(&outline(guests, &claim, disk.map_or(0, |it| it.1)));
-    let (stream, (reply, open)) = (
-        bulk(around)?.open(now, node, BulkService::Machines)?,
-        question(),
-    );
-    around.get_mut::<Guests>().departures.push((stream, reply));
-    let copies_max = COPIES_MAX.min(around.spare_bytes() / 4 / PAGE_BYTES);
-    let mut departure = Departure {
-        claim,
-        stream,
-        _open: open,
-        disk,
-        unsent,
-        answers: Records::default(),
-        copies: BTreeMap::new(),
-        copies_max,
-        rounds: 0,
-        works_since: (around.cpu().cores_present == 1).then_some(now),
-        sent_bytes: 0,
-    };
+    around.get::<Guests>().check_unscheduled(name_in(call))?;
+    let mut departure = Departure::new(around, name_in(call), node)?;
     Ok(Then::wait(LONG, async move |mut cx| {
-        departure.run(&mut cx).await
+        let moved = departure.run(&mut cx).await?;
+        cx.show(|report| {
+            report
+                .fields("migration")
+                .value("node", node)
+                .value("took_ns", moved.took)
+                .value("rounds", departure.rounds)
+                .value("sent_bytes", moved.sent_bytes)
+                .value("last_round_bytes", moved.last_round_bytes)
+                .value("downtime_ns", moved.downtime);
+        });
+        Ok(())
     }))
 }
 
@@ -101,6 +85,7 @@ fn outline(guests: &Guests, claim: &Claim, disk_blocks: u64) -> Outline {
     let (name, mut words) = (&claim.settings.name, claim.settings.words.clone());
     words.retain(|word| !word.starts_with("parent="));
     words.extend(guests.zone_of(name).map(|zone| format!("zone={zone}")));
+    words.extend(claim.settings.is_scheduled.then(|| scheduled::MARK.into()));
     let rules = guests
         .rules_of(name)
         .filter(|(of, ..)| guests.get(of).is_ok());
@@ -118,7 +103,46 @@ fn now(cx: &mut Cx) -> Instant {
 }
 
 impl Departure {
-    async fn run(&mut self, cx: &mut Cx) -> Result<(), Failure> {
+    pub fn new(around: &mut Around, name: &str, node: u8) -> Result<Self, Failure> {
+        let (claim, now) = (Claim::new(around, name)?, around.now());
+        bulk(around)?;
+        if !around
+            .get::<Cluster>()
+            .peers()
+            .any(|peer| peer.node == node)
+        {
+            return Err("no other node has that number; see cluster".into());
+        }
+        let guests = around.get_mut::<Guests>();
+        guests.check_childless(&claim.settings.name)?;
+        let disk = claim
+            .running(guests)?
+            .disk
+            .as_ref()
+            .map(|it| (it.volume, it.blocks));
+        let unsent = Records::beginning_with(&outline(guests, &claim, disk.map_or(0, |it| it.1)));
+        let (stream, (reply, open)) = (
+            bulk(around)?.open(now, node, BulkService::Machines)?,
+            question(),
+        );
+        around.get_mut::<Guests>().departures.push((stream, reply));
+        let copies_max = COPIES_MAX.min(around.spare_bytes() / 4 / PAGE_BYTES);
+        Ok(Self {
+            claim,
+            stream,
+            _open: open,
+            disk,
+            unsent,
+            answers: Records::default(),
+            copies: BTreeMap::new(),
+            copies_max,
+            rounds: 0,
+            works_since: (around.cpu().cores_present == 1).then_some(now),
+            sent_bytes: 0,
+        })
+    }
+
+    pub async fn run(&mut self, cx: &mut Cx) -> Result<Moved, Failure> {
         let begun = now(cx);
         self.sync(cx).await?;
         let (mut shortest, mut setbacks) = (LONG, 0);
@@ -152,17 +176,12 @@ impl Departure {
             )
             .await?;
         }
-        cx.show(|report| {
-            report
-                .fields("migration")
-                .value("node", self.stream.node)
-                .value("took_ns", ended.since(begun))
-                .value("rounds", self.rounds)
-                .value("sent_bytes", self.sent_bytes)
-                .value("last_round_bytes", self.sent_bytes - sent_before)
-                .value("downtime_ns", ended.since(stopped));
-        });
-        Ok(())
+        Ok(Moved {
+            took: ended.since(begun),
+            last_round_bytes: self.sent_bytes - sent_before,
+            sent_bytes: self.sent_bytes,
+            downtime: ended.since(stopped),
+        })
     }
 
     /// Sends all in the first round, and in later ones what was written since the one before.
@@ -255,7 +274,7 @@ impl Departure {
         self.forward_frames(cx).await?;
         let is_paused = with_guests(cx, |guests, _| {
             guests.check_childless(&self.claim.settings.name)?;
-            guests.kept.is_changed = true;
+            guests.is_changed = true;
             let running = self.claim.running(guests)?;
             running.has_moved = true;
             Ok::<_, Failure>(running.is_paused)

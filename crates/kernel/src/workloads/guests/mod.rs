@@ -24,23 +24,23 @@ mod migration;
 mod processor;
 mod records;
 mod running;
+pub mod scheduled;
 mod screen;
 mod serial;
-mod settings;
+pub mod settings;
 mod volumes;
 mod zones;
 
 use self::arrival::Arrival;
 use self::devices::disk::Disk;
 use self::guest::{Afterwards, Body, Guest};
-use self::kept::Kept;
 use self::machine::Parts;
 use self::running::Running;
 use self::screen::Screen;
 use self::settings::Settings;
 use self::volumes::Desk;
 use self::zones::Zones;
-use crate::base::digest::{Digest, Hex};
+use crate::base::digest::Digest;
 use crate::base::measurement::{Value, Visit, hand_out};
 use crate::base::metric::Usage;
 use crate::base::subject::Subject;
@@ -49,7 +49,8 @@ use crate::cluster::bulk::BulkId;
 use crate::limits::JOBS_MAX;
 use crate::net::stations::STATION_BYTES_MAX;
 use crate::security::Security;
-use crate::subsystem::{Around, Entry, Failure, Reply, Subsystem, Wanted};
+use crate::subsystem::{Around, Entry, Failure, Reply, Saved, Subsystem, Wanted};
+use crate::workloads::name::Name;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
@@ -61,7 +62,6 @@ limits! {
 pub const ENTRY: Entry = Entry {
     commands: &[commands::ROWS, zones::ROWS],
     limits: &[OWN, zones::OWN],
-    logs: &[kept::LOG],
     ..Entry::of(|_| Box::<Guests>::default())
 };
 
@@ -76,7 +76,10 @@ pub struct Guests {
     zones: Zones,
     desk: Desk,
     screen: Screen,
-    kept: Kept,
+    /// Since the last tick, in what is saved.
+    is_changed: bool,
+    /// The one machine of the scheduler that may arrive, and whether it has.
+    expected: Option<(Name, bool)>,
     arrivals: Vec<Arrival>,
     /// The streams of machines that leave; each is closed when its command has ended.
     departures: Vec<(BulkId, Reply<()>)>,
@@ -108,6 +111,7 @@ impl Guests {
 
     fn check_new(&mut self, settings: &Settings) -> Result<(), Failure> {
         self.check_place(&settings.name, &settings.parent)?;
+        self.check_unscheduled(&settings.parent)?;
         if self
             .all
             .iter()
@@ -125,7 +129,7 @@ impl Guests {
     fn add(&mut self, now: Instant, settings: Settings) -> Result<(), Failure> {
         self.check_new(&settings)?;
         self.all.push(Guest::new(settings, now));
-        self.kept.is_changed = true;
+        self.is_changed = true;
         Ok(())
     }
 
@@ -133,7 +137,7 @@ impl Guests {
     fn remove(&mut self, name: &str) {
         self.all.retain(|it| it.settings.name != *name);
         self.zones.rules.remove(name);
-        self.kept.is_changed = true;
+        self.is_changed = true;
     }
 
     /// The disk of a machine that is to run; two systems on one would destroy its contents.
@@ -177,17 +181,13 @@ impl Guests {
                 "the node's heap has no room for another machine, about 2 MiB; see mem".into(),
             );
         }
-        // The event log is short: a guest must not fill it by rebooting.
-        if by != Subject::KERNEL || guest.digest != Some(digest) {
-            let what = format_args!("vm={name} sha256={}", Hex(&digest));
-            around
-                .get_mut::<Security>()
-                .measure_launch(now, by, "vm", what)?;
-        }
+        around
+            .get_mut::<Security>()
+            .measure_machine(now, by, name, &digest)?;
         let mut running = Running::new(around, &guest.settings, parts, disk)?;
         running.maybe_enforce(around, self.policy_of(name));
         running.subscription.seen = self.zones.changes;
-        self.kept.is_changed = true;
+        self.is_changed = true;
         let guest = self.find(name)?;
         *guest = Guest {
             body: Body::On(running),
@@ -201,7 +201,7 @@ impl Guests {
         let mut moved = Vec::new();
         for guest in &mut self.all {
             let ended = guest.step(around, &mut self.desk);
-            self.kept.is_changed |= ended.is_some();
+            self.is_changed |= ended.is_some();
             if ended == Some(Afterwards::Forget) {
                 moved.push(guest.settings.name.clone());
             }
@@ -240,7 +240,20 @@ impl Subsystem for Guests {
             }
         }
         self.screen.step(around, &mut self.all);
-        self.keep(around);
+    }
+
+    fn send(&mut self, around: &mut Around) {
+        around.is_unsaved |= core::mem::take(&mut self.is_changed);
+    }
+
+    fn save(&self, saved: &mut Saved) {
+        saved.put(kept::LIST, self.items());
+    }
+
+    fn restore(&mut self, around: &mut Around, saved: &Saved) {
+        saved.restore(kept::LIST, around, |around, item| {
+            self.add_item(around.now(), item).map_err(|it| it.text)
+        });
     }
 
     fn next_deadline(&self, around: &Around) -> Option<Instant> {
@@ -251,7 +264,6 @@ impl Subsystem for Guests {
             is_due.then_some(Instant::ZERO),
             self.next_slice(around).map(|((due, _), _)| due),
             self.screen.due,
-            self.kept.next_deadline(),
         ];
         let machines = self.running().map(|it| it.next_deadline(around.get()));
         machines
@@ -278,8 +290,8 @@ impl Subsystem for Guests {
         }
     }
 
-    fn is_settled(&self, around: &Around) -> bool {
-        self.kept.is_safe(around)
+    fn is_settled(&self, _: &Around) -> bool {
+        !self.is_changed
     }
 
     fn visit_usages(&self, _: &Around, visit: &mut dyn FnMut(&Usage)) {

@@ -41,6 +41,8 @@ pub struct Settings {
     pub display: Option<(u16, u16)>,
     /// The zone or machine whose rules it inherits; empty if there is none.
     pub parent: String,
+    /// The scheduler starts, moves and deletes it.
+    pub is_scheduled: bool,
     /// The options from which `parse` makes the same settings.
     pub words: Vec<String>,
 }
@@ -80,6 +82,7 @@ impl Settings {
             hardware: None,
             display: None,
             parent: String::new(),
+            is_scheduled: false,
             words: Vec::new(),
         };
         for word in words.iter().map(AsRef::as_ref) {

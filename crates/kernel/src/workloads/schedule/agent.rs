@@ -10,6 +10,7 @@ use crate::base::digest::Digest;
 use crate::base::time::{Duration, Instant};
 use crate::net::tcp::Tcp;
 use crate::workloads::containers::migration::Ticket;
+use crate::workloads::containers::printed::Printed;
 use crate::workloads::containers::{Container, ContainerState, Containers, Settings};
 use crate::workloads::name::Name;
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -22,7 +23,7 @@ const READY_WITHIN: Duration = Duration::from_secs(60);
 /// Other nodes may still send requests until they have seen the plan.
 const DRAIN_LEAST: Duration = Duration::from_secs(1);
 /// As long as the mesh waits for an answer by default.
-const DRAIN_MOST: Duration = Duration::from_secs(15);
+pub const DRAIN_MOST: Duration = Duration::from_secs(15);
 /// Of a failed program's output, in each report.
 const OUTPUT_LINES: usize = 4;
 const OUTPUT_BYTES: usize = 256;
@@ -47,7 +48,11 @@ impl Agent {
         tcp: &Tcp,
         containers: &mut Containers,
     ) -> BTreeMap<ReplicaId, Status> {
-        let own: Vec<_> = plan.replicas.iter().filter(|it| it.is_on(node)).collect();
+        let own: Vec<_> = plan
+            .replicas
+            .iter()
+            .filter(|it| it.is_on(node) && !it.needs.is_machine())
+            .collect();
         let mut statuses = BTreeMap::new();
         self.started.retain(|id, started| {
             let Some(container) = containers.scheduled(&started.name) else {
@@ -218,19 +223,19 @@ fn status(now: Instant, container: &Container) -> Status {
         (ContainerState::Running, _) if container.probes.is_ready() && ran >= READY_AFTER => {
             Status::Ready
         }
-        (ContainerState::Running, Some(error)) if ran >= READY_WITHIN => failed(container, error),
+        (ContainerState::Running, Some(error)) if ran >= READY_WITHIN => {
+            failed(&container.printed, error)
+        }
         (ContainerState::Running, Some(error)) => Status::Unready(error.clone()),
-        (ContainerState::Restarting, _) => failed(container, &container.ending),
+        (ContainerState::Restarting, _) => failed(&container.printed, &container.ending),
         (ContainerState::Paused, _) => Status::Unready("paused".into()),
         _ => Status::Starting,
     }
 }
 
-fn failed(container: &Container, reason: &str) -> Status {
+pub fn failed(printed: &Printed, reason: &str) -> Status {
     let mut output = String::new();
-    container
-        .printed
-        .visit_lines(OUTPUT_LINES, |line| output.extend([line, "\n"]));
+    printed.visit_lines(OUTPUT_LINES, |line| output.extend([line, "\n"]));
     output.truncate(output.floor_char_boundary(OUTPUT_BYTES));
     Status::Failed(Crash {
         reason: reason.into(),

@@ -1,7 +1,7 @@
 //! `schedule run`, `scale`, `drain` and the others that store a wish.
 
 use super::commands::{SERVICE, service};
-use super::options::{Description, OPTIONS};
+use super::options::{Description, OPTIONS, is_unique};
 use super::records::{Wish, encode};
 use super::state::{Policy, Service, State, Strategy};
 use super::{REPLICAS_MAX, SCHEDULED_SERVICES_MAX, SERVED_REPLICAS_MAX, Scheduler};
@@ -12,6 +12,7 @@ use crate::cluster::database::{self, Database};
 use crate::storage::commands::files;
 use crate::subsystem::*;
 use crate::workloads::containers::{self, compose};
+use crate::workloads::guests;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -26,6 +27,8 @@ pub const ROWS: Rows = &[more(
     actions! {
         "run" [required("IMAGE", Word::File), any_number_of("OPTION", Word::Phrase(offer))]
             "create a service, or update it one replica at a time", ADMINISTER_FROM_FILE, change(run);
+        "vm" [required("NAME", Word::Text), any_number_of("OPTION", Word::Phrase(offer_for_machine))]
+            "create or update a service of virtual machines", ADMINISTER_FROM_FILE, change(run);
         "apply" [required("FILE", Word::File)]
             "create or update the services of a Compose file", ADMINISTER_FROM_FILE, change(apply);
         "scale" [SERVICE, required("REPLICAS", Word::Number { least: 0, most: REPLICAS_MAX as u64 })]
@@ -45,6 +48,13 @@ pub fn offer(words: &[&str], offer: &mut dyn FnMut(&'static str)) {
             .copied()
             .for_each(offer);
     }
+}
+
+fn offer_for_machine(_: &[&str], offer: &mut dyn FnMut(&'static str)) {
+    guests::settings::OPTIONS
+        .into_iter()
+        .chain(OPTIONS)
+        .for_each(offer);
 }
 
 /// The state as this node knows it now.
@@ -72,10 +82,12 @@ pub fn storing(request: Vec<u8>, done: String) -> Result<Then, Failure> {
 
 fn run(call: &Call<'_>, _: &mut Around, _: &mut Report) -> Result<Then, Failure> {
     let options = call.arguments.get(1..).unwrap_or_default();
-    let services = Vec::from([Description::parse(
-        call.text(0).unwrap_or_default(),
-        options,
-    )?]);
+    let parse = if call.action.name == "vm" {
+        Description::of_machine
+    } else {
+        Description::parse
+    };
+    let services = Vec::from([parse(call.text(0).unwrap_or_default(), options)?]);
     let subject = call.subject;
     Ok(Then::wait(LIMIT, async move |mut cx| {
         deploy(&mut cx, subject, services).await
@@ -117,7 +129,7 @@ async fn deploy(
     cx.until(files::is_ready).await;
     cx.with(|around, _| around.get::<Database>().check_data())?;
     // Nothing changes unless all images are there.
-    for Description { settings, .. } in &mut services {
+    for Description { settings, .. } in services.iter_mut().filter(|it| !it.needs.is_machine()) {
         if let Err(failure) = containers::resolve(cx, subject, settings).await {
             // Only the node that got an image has its tag; the others know it from the services that use it.
             let known = cx.with(|around, _| {
@@ -218,6 +230,12 @@ fn set_service(state: &State, name: &str, service: Service) -> Result<Vec<u8>, F
             "too many replicas: a service with --expose can have {SERVED_REPLICAS_MAX}"
         )
         .into());
+    }
+    if service.template.needs.is_machine()
+        && is_unique(&service.template.options)
+        && service.replicas > 1
+    {
+        return Err("too many replicas: a machine with disk= or mac= can have 1".into());
     }
     Ok(Wish::Service(name.into(), service).set())
 }

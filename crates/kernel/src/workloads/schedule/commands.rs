@@ -19,7 +19,7 @@ pub const ROWS: Rows = &[command(
     Group::Workloads,
     "schedule",
     "keep containers running on the nodes of the cluster",
-    "run takes the options of containers run, and --replicas COUNT, --group NAME, --placement spread|cluster|partition|anti-affinity, --node NUMBER, --priority 0..255, --gpus COUNT and --exclusive. With --expose PORT, the service answers on port 8000 of every node, for the host NAME or NAME.mesh.",
+    "run takes the options of containers run, and --replicas COUNT, --group NAME, --placement spread|cluster|partition|anti-affinity, --node NUMBER, --priority 0..255, --gpus COUNT and --exclusive. With --expose PORT, the service answers on port 8000 of every node, for the host NAME or NAME.mesh. vm takes the options of vm create instead of those of containers.",
     actions! {
         "status" [] "list services", LOOK, look(status);
         "containers" [] "list the containers of all services", LOOK, look(containers);
@@ -164,7 +164,7 @@ fn nodes(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failu
         let word = match state.wishes.drained.contains(node) {
             _ if !leases.is_held(around.now()) => None,
             _ if state.gone.contains(node) => Some("gone"),
-            true if used.containers == 0 => Some("drained"),
+            true if !state.plan.replicas.iter().any(|it| it.is_on(*node)) => Some("drained"),
             true => Some("draining"),
             false => Some("ready"),
         };
@@ -173,6 +173,29 @@ fn nodes(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failu
             to: said.capacity.cpu_percent,
         };
         table.row(cells! { *node, word, used.containers, cpu, used.memory_bytes, said.capacity.memory_bytes });
+    }
+    if state
+        .plan
+        .rollouts
+        .values()
+        .any(|it| it.target.needs.is_machine())
+    {
+        let mut table = report.table(
+            "virtual machines",
+            columns![node machines reserved_bytes allocatable_bytes],
+        );
+        for (node, said) in &state.reports {
+            let there = state
+                .plan
+                .replicas
+                .iter()
+                .filter(|it| it.is_on(*node) && it.needs.is_machine());
+            let bytes: u64 = there
+                .clone()
+                .map(|it| it.needs.resources.memory_bytes)
+                .sum();
+            table.row(cells! { *node, there.count(), bytes, said.machine_bytes });
+        }
     }
     warn(around, report);
     Ok(())
@@ -187,7 +210,11 @@ fn explain_silence(state: &State, report: &mut Report) {
 }
 
 fn reserved(state: &State, node: NodeNumber) -> Resources {
-    let there = state.plan.replicas.iter().filter(|it| it.is_on(node));
+    let there = state
+        .plan
+        .replicas
+        .iter()
+        .filter(|it| it.is_on(node) && !it.needs.is_machine());
     there.fold(Resources::NONE, |sum, it| sum.plus(it.needs.resources))
 }
 
@@ -291,7 +318,7 @@ fn why(call: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Fail
     for it in request.candidates(state, &|_| false) {
         let has_image = holders(state, &template.digest).any(|node| node == it.node);
         let reason = it.misfit.map(|it| it.to_string()).unwrap_or_default();
-        table.row(cells! { it.node, has_image, it.misfit.is_none(), reason.as_str() });
+        table.row(cells! { it.node, (!needs.is_machine()).then_some(has_image), it.misfit.is_none(), reason.as_str() });
     }
     warn(around, report);
     Ok(())

@@ -5,6 +5,7 @@ use crate::base::time::{Duration, Instant};
 use crate::storage::Storage;
 use crate::subsystem::Around;
 use crate::workloads::containers::Containers;
+use crate::workloads::guests::Guests;
 use crate::workloads::name::Name;
 use alloc::vec::Vec;
 
@@ -12,10 +13,13 @@ const EVERY: Duration = Duration::from_secs(2);
 /// Use is rounded down to these, so that noise neither decides a placement nor causes a new plan.
 const CPU_STEP_PERCENT: u64 = 5;
 const NETWORK_STEP_BYTES: u64 = 64 << 10;
+/// One of these stays free for the node and for the machines' page tables.
+const MACHINE_STEP_BYTES: u64 = 16 << 20;
 
 #[derive(Default)]
 pub struct Gauge {
     pub load: Resources,
+    pub machine_bytes: u64,
     hardware: Resources,
     measured_at: Option<Instant>,
     /// Nanoseconds of CPU time and bytes of traffic of each container, at that time.
@@ -51,6 +55,9 @@ impl Gauge {
             ..Resources::NONE
         };
         self.hardware = hardware(around);
+        let room = around.memory().free_bytes + around.get::<Guests>().scheduled_bytes();
+        let steps = (room / MACHINE_STEP_BYTES).saturating_sub(1);
+        self.machine_bytes = steps * MACHINE_STEP_BYTES * u64::from(around.machine.runs_guests());
     }
 
     pub fn capacity(&self, around: &Around) -> Resources {

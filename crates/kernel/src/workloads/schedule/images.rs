@@ -98,7 +98,11 @@ impl Images {
         let now = around.now();
         let wished = state.wishes.services.values().map(|it| &it.template);
         let planned = state.plan.rollouts.values().flat_map(|it| it.templates());
-        let needed: BTreeSet<_> = wished.chain(planned).map(|it| it.digest).collect();
+        let needed: BTreeSet<_> = wished
+            .chain(planned)
+            .filter(|it| !it.needs.is_machine())
+            .map(|it| it.digest)
+            .collect();
         let containers = around.get_mut::<Containers>();
         let (here, missing): (Vec<Digest>, Vec<Digest>) =
             needed.iter().partition(|it| containers.maybe_pin(it));

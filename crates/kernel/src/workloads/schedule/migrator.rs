@@ -18,6 +18,25 @@ pub trait Mover {
     fn take_outcome(&mut self) -> Option<Outcome>;
 }
 
+/// The mover of containers, and that of virtual machines; at most one is at work.
+impl Mover for [&mut dyn Mover; 2] {
+    fn has(&self, replica: &Replica) -> bool {
+        self[usize::from(replica.needs.is_machine())].has(replica)
+    }
+
+    fn maybe_begin(&mut self, replica: &Replica, migration: Migration) -> Result<bool, String> {
+        self[usize::from(replica.needs.is_machine())].maybe_begin(replica, migration)
+    }
+
+    fn cancel(&mut self, why: String) {
+        self.iter_mut().for_each(|it| it.cancel(why.clone()));
+    }
+
+    fn take_outcome(&mut self) -> Option<Outcome> {
+        self.iter_mut().find_map(|it| it.take_outcome())
+    }
+}
+
 #[derive(Default)]
 pub struct Migrator {
     /// As in the node's report.

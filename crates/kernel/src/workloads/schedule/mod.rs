@@ -9,6 +9,7 @@ mod commands;
 mod gauge;
 mod images;
 pub mod lease;
+mod machines;
 pub mod migrator;
 mod moves;
 mod options;

@@ -5,7 +5,7 @@ use super::state::{Needs, Placement, Resources, Template};
 use crate::base::membership::parse_node;
 use crate::subsystem::{Failure, shown};
 use crate::workloads::containers::{Restart, Settings};
-use crate::workloads::name;
+use crate::workloads::{guests, name};
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
@@ -22,6 +22,14 @@ pub const OPTIONS: [&str; 7] = [
 const NAME_BYTES_MAX: usize = name::NAME_BYTES_MAX - 11;
 /// Enough for a small program with the 1 MiB stack that Rust gives it.
 const MEMORY_BYTES_USUAL: usize = 2 << 20;
+const VOLUMES_STAY: &str = "volumes stay on their node; add --node NUMBER";
+
+/// Would two virtual machines with these options be in each other's way?
+pub fn is_unique(options: &[String]) -> bool {
+    options
+        .iter()
+        .any(|it| it.starts_with("disk=") || it.starts_with("mac="))
+}
 
 /// A service as somebody has described it.
 pub struct Description {
@@ -29,6 +37,8 @@ pub struct Description {
     /// `None` keeps the number that the service has.
     pub replicas: Option<usize>,
     pub needs: Needs,
+    /// The options of `vm create`; of `settings`, a virtual machine uses only name and image.
+    machine: Option<Vec<String>>,
 }
 
 impl Description {
@@ -53,6 +63,42 @@ impl Description {
             }
         }
         Self::new(Settings::parse(image, &others)?, &own)
+    }
+
+    pub fn of_machine(name: &str, words: &[&str]) -> Result<Self, Failure> {
+        let (of_machine, own): (Vec<&str>, Vec<_>) = words
+            .iter()
+            .partition(|it| it.contains('=') && !it.starts_with('-'));
+        let machine = guests::settings::Settings::parse(name, &of_machine)?;
+        let mut options = own.iter().filter_map(|it| it.split('=').next());
+        if let Some(other) = options.find(|it| it.starts_with('-') && !OPTIONS.contains(it)) {
+            return Err(Failure::malformed(format_args!(
+                "{} is no option of a virtual machine; see help schedule",
+                shown(other)
+            )));
+        }
+        let mut it = Self::parse("machine", &own)?;
+        (
+            it.needs.resources.containers,
+            it.needs.resources.memory_bytes,
+        ) = (0, machine.memory_bytes as u64);
+        if !own.iter().any(|word| word.starts_with("--group")) {
+            it.needs.group = name.into();
+        }
+        if !machine.volume.is_empty() && it.needs.node.is_none() {
+            return Err(Failure::malformed(format_args!("{VOLUMES_STAY}")));
+        }
+        it.needs.is_exclusive |= is_unique(&machine.words);
+        (it.settings.name, it.settings.image, it.machine) =
+            (machine.name, machine.kernel, Some(machine.words));
+        it.checked()
+    }
+
+    fn checked(self) -> Result<Self, Failure> {
+        match self.objection() {
+            Some(why) => Err(Failure::malformed(format_args!("{why}"))),
+            None => Ok(self),
+        }
     }
 
     pub fn new(mut settings: Settings, options: &[(String, String)]) -> Result<Self, Failure> {
@@ -81,6 +127,7 @@ impl Description {
             settings,
             replicas: None,
             needs,
+            machine: None,
         };
         for (option, value) in options {
             description.set(option, value).map_err(|expected| {
@@ -91,10 +138,7 @@ impl Description {
                 ))
             })?;
         }
-        match description.objection() {
-            Some(why) => Err(Failure::malformed(format_args!("{why}"))),
-            None => Ok(description),
-        }
+        description.checked()
     }
 
     fn set(&mut self, option: &str, value: &str) -> Result<(), &'static str> {
@@ -127,7 +171,7 @@ impl Description {
 
     fn objection(&self) -> Option<&'static str> {
         let settings = &self.settings;
-        let bytes: usize = settings.words().iter().map(String::len).sum();
+        let bytes: usize = self.template(0).options.iter().map(String::len).sum();
         let tests = [
             (
                 settings.name.len() > NAME_BYTES_MAX || settings.name.contains('_'),
@@ -147,7 +191,7 @@ impl Description {
             ),
             (
                 !settings.volumes.is_empty() && self.needs.node.is_none(),
-                "volumes stay on their node; add --node NUMBER",
+                VOLUMES_STAY,
             ),
             (
                 bytes > SERVICE_OPTIONS_BYTES_MAX,
@@ -165,7 +209,10 @@ impl Description {
             needs: self.needs.clone(),
             image: self.settings.image.clone(),
             digest: self.settings.digest,
-            options: self.settings.words(),
+            options: self
+                .machine
+                .clone()
+                .unwrap_or_else(|| self.settings.words()),
             is_served: !self.settings.exposed.is_empty(),
         }
     }

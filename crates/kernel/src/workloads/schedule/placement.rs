@@ -99,6 +99,9 @@ impl<'a> Request<'a> {
                 .cpu_percent
                 .saturating_mul(state.wishes.policy.cpu_percent)
                 / 100;
+            if self.needs.is_machine() {
+                (capacity.memory_bytes, capacity.containers) = (report.machine_bytes, u64::MAX);
+            }
             Candidate {
                 node: *node,
                 capacity,
@@ -116,7 +119,11 @@ impl<'a> Request<'a> {
                     continue;
                 };
                 let node = &mut nodes[place];
-                node.used = node.used.plus(replica.needs.resources);
+                let mut taken = replica.needs.resources;
+                if replica.needs.is_machine() != self.needs.is_machine() {
+                    taken.memory_bytes = 0;
+                }
+                node.used = node.used.plus(taken);
                 if replica.needs.group == self.needs.group {
                     node.members +=
                         i64::from(number == replica.home() && state.is_current(replica));
@@ -213,7 +220,7 @@ impl<'a> Request<'a> {
             Strategy::Balanced => all,
             Strategy::FirstFit => 0,
             Strategy::BestFit => -all,
-            Strategy::BinPack if node.used.containers == 0 => i64::MAX,
+            Strategy::BinPack if node.used == Resources::NONE => i64::MAX,
             Strategy::BinPack => 2 * (cpu - memory).abs() - all,
         };
         (by_group, node.is_saturated, by_strategy)

@@ -74,7 +74,7 @@ pub fn set_report(node: NodeNumber, beat: u64, report: &NodeReport) -> Vec<u8> {
         b"HSET",
         REPORTS,
         node.to_string().as_bytes(),
-        &encode(&(node, beat, report)),
+        &encode(&(node, beat, report, report.machine_bytes)),
     ])
 }
 
@@ -135,7 +135,8 @@ impl Reader {
             .into_iter()
             .flatten()
             .map(|(_, value)| decode::<(NodeNumber, u64, NodeReport)>(value));
-        for ((node, beat, report), _) in reports.collect::<Option<Vec<_>>>()? {
+        for ((node, beat, mut report), rest) in reports.collect::<Option<Vec<_>>>()? {
+            report.machine_bytes = postcard::from_bytes(rest).unwrap_or(0);
             leases.on_seen(now, node, beat);
             has_changed |= state.reports.get(&node) != Some(&report);
             state.reports.insert(node, report);

@@ -142,6 +142,13 @@ pub struct Needs {
     pub is_exclusive: bool,
 }
 
+impl Needs {
+    /// A virtual machine takes neither the place nor the memory of a container.
+    pub const fn is_machine(&self) -> bool {
+        self.resources.containers == 0
+    }
+}
+
 /// One version of a service.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Template {
@@ -150,7 +157,7 @@ pub struct Template {
     pub needs: Needs,
     pub image: String,
     pub digest: Digest,
-    /// Of `containers run`.
+    /// Of `containers run`, or of `vm create`.
     pub options: Vec<String>,
     /// It has a port, to which the mesh sends requests.
     pub is_served: bool,
@@ -344,6 +351,9 @@ pub struct NodeReport {
     pub replicas: BTreeMap<ReplicaId, Status>,
     /// How the digests of the plan's images begin, as far as it has them.
     pub images: BTreeSet<u64>,
+    /// Memory for the scheduler's virtual machines. It follows the report, so older kernels can leave it out.
+    #[serde(skip)]
+    pub machine_bytes: u64,
 }
 
 /// All of it as one node has it at one point of the log.

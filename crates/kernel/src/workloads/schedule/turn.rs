@@ -4,7 +4,8 @@ use super::agent::{Agent, ContainerMover};
 use super::gauge::Gauge;
 use super::images::Images;
 use super::lease::{BEAT_EVERY, Leases};
-use super::migrator::Migrator;
+use super::machines::{MachineAgent, MachineMover};
+use super::migrator::{Migrator, Mover};
 use super::records::{self, Reader};
 use super::state::{Migration, NodeNumber, NodeReport, Outcome, Plan, State, address_of, port_of};
 use super::{REPLICAS_MAX, SCHEDULED_SERVICES_MAX, planner};
@@ -53,10 +54,10 @@ counters! {
         reports,
         /// Reports and plans that the store has refused.
         writes_failed,
-/// Containers that have migrated to this node.
-migrations,
-/// Migrations from this node that have failed.
-migrations_failed,
+        /// Containers that have migrated to this node.
+        migrations,
+        /// Migrations from this node that have failed.
+        migrations_failed,
     }
 }
 
@@ -69,6 +70,7 @@ pub struct Scheduler {
     pub(super) problem: Option<String>,
     reader: Reader,
     agent: Agent,
+    machines: MachineAgent,
     migrator: Migrator,
     gauge: Gauge,
     /// Commands that wait for the state to change.
@@ -107,6 +109,7 @@ impl Scheduler {
         self.is_active = has_work
             || is_held
             || !self.agent.is_idle()
+            || !self.machines.started.is_empty()
             || !self.images.is_idle()
             || !self.migrator.known.is_empty();
         if self.is_active {
@@ -154,16 +157,27 @@ impl Scheduler {
     fn migrate(&mut self, around: &mut Around) {
         let (now, node, state) = (around.now(), node(around), &self.state);
         let before = self.migrator.known.clone();
-        let mut mover = ContainerMover {
-            now,
-            node,
-            state,
-            agent: &mut self.agent,
-            containers: around.get_mut(),
-            unavailable: self.images.failure.as_ref().map(|it| it.0),
-        };
-        self.migrator
-            .step(node, state, self.leases.is_held(now), &mut mover);
+        let unavailable = self.images.failure.as_ref().map(|it| it.0);
+        around.with(|containers, around| {
+            let mut movers: [&mut dyn Mover; 2] = [
+                &mut ContainerMover {
+                    now,
+                    node,
+                    state,
+                    agent: &mut self.agent,
+                    containers,
+                    unavailable,
+                },
+                &mut MachineMover {
+                    node,
+                    state,
+                    agent: &mut self.machines,
+                    around,
+                },
+            ];
+            self.migrator
+                .step(node, state, self.leases.is_held(now), &mut movers);
+        });
         for replica in &state.plan.replicas {
             let Some(Migration { number, .. }) = replica.migration else {
                 continue;
@@ -198,7 +212,7 @@ impl Scheduler {
         let images = self
             .images
             .follow(&self.state, self.leases.is_held(now), around);
-        let replicas = around.with(|network: &mut Network, around| {
+        let mut replicas = around.with(|network: &mut Network, around| {
             self.agent.step(
                 now,
                 (node, plan, &self.leases),
@@ -206,6 +220,7 @@ impl Scheduler {
                 around.get_mut(),
             )
         });
+        replicas.extend(self.machines.step((node, plan, &self.leases), around));
         let config = &around.boot().config;
         NodeReport {
             plan: plan.number,
@@ -223,6 +238,7 @@ impl Scheduler {
             migrations: self.migrator.known.clone(),
             replicas,
             images,
+            machine_bytes: self.gauge.machine_bytes,
         }
     }
 

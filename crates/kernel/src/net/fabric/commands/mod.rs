@@ -28,38 +28,46 @@ fn check_memory(around: &Around) -> Result<(), &'static str> {
         .ok_or(NO_MEMORY)
 }
 
-/// Changes the fabric, which is made if there is none, and says what `work` says.
-fn configure(
-    around: &mut Around,
-    report: &mut Report,
-    work: impl FnOnce(&mut Path<'_>) -> Result<String, Failure>,
-) -> Result<Then, Failure> {
-    around.with(|network: &mut Network, around| {
-        if network.fabric.is_none() {
+impl Network {
+    /// Changes the fabric, which is made if there is none.
+    pub(super) fn change_fabric<R>(
+        &mut self,
+        around: &mut Around,
+        work: impl FnOnce(&mut Path<'_>) -> R,
+    ) -> Result<R, &'static str> {
+        if self.fabric.is_none() {
             check_memory(around)?;
             let connections =
                 ROUTED_CONNECTIONS_MAX.min(around.spare_bytes() / SPARE_BYTES_A_CONNECTION);
             let seed = u64::from_le_bytes(around.seed());
-            network.fabric = Some(Box::new(Fabric::new(
+            self.fabric = Some(Box::new(Fabric::new(
                 seed,
                 around.machine.watch(),
                 connections,
             )));
         }
-        let said = network.on_path(
-            around.now(),
-            (&mut around.machine, &mut around.handlers),
-            |path| {
-                let said = work(path);
-                path.fabric.is_changed = true;
-                path.settle();
-                path.flush();
-                said
-            },
-        );
-        report.text("").line(said.ok_or(NO_MEMORY)??.as_str());
-        Ok(Then::Done)
-    })
+        around.is_unsaved = true;
+        let now = around.now();
+        let result = self.on_path(now, (&mut around.machine, &mut around.handlers), |path| {
+            let result = work(path);
+            path.fabric.is_changed = true;
+            path.settle();
+            path.flush();
+            result
+        });
+        result.ok_or(NO_MEMORY)
+    }
+}
+
+/// Changes the fabric, and says what `work` says.
+fn configure(
+    around: &mut Around,
+    report: &mut Report,
+    work: impl FnOnce(&mut Path<'_>) -> Result<String, Failure>,
+) -> Result<Then, Failure> {
+    let said = around.with(|network: &mut Network, around| network.change_fabric(around, work));
+    report.text("").line(said??.as_str());
+    Ok(Then::Done)
 }
 
 /// The arguments that the row requires.
@@ -82,8 +90,16 @@ fn fabric(around: &Around) -> Option<&Fabric> {
 }
 
 impl Fabric {
+    pub(super) fn find_port(&self, full_name: &str) -> Result<usize, &'static str> {
+        let found = match full_name.split_once('/') {
+            Some((network, port)) => self.port_named(self.find(network)?, port),
+            None => self.card(full_name),
+        };
+        found.ok_or("no such port; use a card such as eth0, or NETWORK/PORT")
+    }
+
     /// `eth0`, or `NETWORK/PORT`.
-    fn full_name(&self, index: usize) -> String {
+    pub(super) fn full_name(&self, index: usize) -> String {
         let port = &self.ports[index];
         match port.network.filter(|_| index >= CARDS) {
             Some(network) => alloc::format!("{}/{}", self.switches[network].name, port.name),

@@ -204,18 +204,10 @@ fn offloads(_: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Th
     Ok(Then::Done)
 }
 
-fn find_port(fabric: &Fabric, name: &str) -> Result<usize, &'static str> {
-    let found = match name.split_once('/') {
-        Some((network, port)) => fabric.port_named(fabric.find(network)?, port),
-        None => fabric.card(name),
-    };
-    found.ok_or("no such port; use a card such as eth0, or NETWORK/PORT")
-}
-
 fn shape(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
     let [name] = words(call);
     configure(around, report, |path| {
-        let index = find_port(path.fabric, name)?;
+        let index = path.fabric.find_port(name)?;
         let queues = &path.fabric.ports[index].queues;
         let mut shape = (queues.pace, queues.discipline);
         options::read(&call.arguments[1..], &[SHAPE_OPTIONS], &mut shape)?;
@@ -232,7 +224,7 @@ fn class(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Th
     let [name, class] = words(call);
     let lane = usize::from(Class::parse(class).unwrap_or(Class::Standard).lane());
     configure(around, report, |path| {
-        let index = find_port(path.fabric, name)?;
+        let index = path.fabric.find_port(name)?;
         let queues = &mut path.fabric.ports[index].queues;
         if queues.discipline == Discipline::FqCodel {
             return Err(

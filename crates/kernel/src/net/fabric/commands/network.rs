@@ -88,7 +88,7 @@ const PLAN_OPTIONS: &[Choice<NetworkPlan>] = choices! { plan, word;
     "--stp" "" => plan.priority = plan.priority.or(Some(0x8000));
     "--priority" "a multiple of 4096 up to 61440" =>
         plan.priority = Some(word.parse().ok().filter(|it: &u16| it.is_multiple_of(4096))?);
-    "--ageing" "a time from 10s to 1d" => plan.ageing = Some(parse_span(word).filter(|it| AGEING.contains(it))?);
+    "--ageing" "a time from 10s to 1d" => plan.ageing_ms = Some(parse_span(word).filter(|it| AGEING.contains(it))?.as_millis());
     "--limit" RATE => plan.limit = parse_rate(word)?;
 };
 

@@ -172,7 +172,7 @@ impl Guests {
             return Err("too many zones; delete one".into());
         }
         self.zones.all.push((name.into(), parent.into()));
-        self.kept.is_changed = true;
+        self.is_changed = true;
         Ok(())
     }
 
@@ -212,7 +212,7 @@ impl Guests {
             zones.queue.pop_front();
         }
         zones.queue.push_back((of.into(), now));
-        (zones.changes, zones.delivery, self.kept.is_changed) = (zones.changes + 1, None, true);
+        (zones.changes, zones.delivery, self.is_changed) = (zones.changes + 1, None, true);
     }
 
     pub(super) fn is_broadcast_due(&self) -> bool {

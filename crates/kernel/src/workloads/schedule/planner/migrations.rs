@@ -25,7 +25,8 @@ pub fn obstacle(state: &State, replica: &Replica) -> Option<&'static str> {
         ),
         (!state.is_ready(replica), "it is not ready"),
         (
-            report.is_none_or(|it| !it.savable.contains(&replica.id)),
+            !replica.needs.is_machine()
+                && report.is_none_or(|it| !it.savable.contains(&replica.id)),
             "its program cannot be saved; see cargo xtask migratable",
         ),
         (

@@ -1,0 +1,54 @@
+//! The cluster's scheduler places, moves and replaces virtual machines.
+
+use std::time::Instant;
+
+use super::copies::{Client, cluster};
+use super::*;
+
+const READY: &str = "\"ready\"";
+
+/// The index of the node that runs the service `web`, once it is ready.
+fn home(node: &mut Node) -> Result<usize> {
+    const WHERE: &str = "schedule containers | match web-";
+    node.expect(WHERE, READY)?;
+    Ok(node.numbers(WHERE, "containers", "node")?[0] as usize - 1)
+}
+
+#[test]
+fn a_machine_is_placed_migrates_in_a_drain_and_is_replaced_when_its_node_dies() -> Result<()> {
+    let (lab, mut nodes) = cluster::<3>(System::Small, "founders=3")?;
+    let web = format!("schedule vm web {SMALL} mac=020000000009 cmdline=subnet=10.78.0.0");
+    nodes[0].expect(&web, "\"ok\":true")?;
+    nodes[0].all(&[
+        "schedule vm big kernel=vmlinuz mem=1G",
+        "schedule vm odd kernel=absent mem=8",
+    ])?;
+    nodes[0].expect("schedule why big", "not enough memory")?;
+    nodes[0].expect("schedule why odd", "absent: ")?;
+    nodes[0].all(&["schedule remove big", "schedule remove odd"])?;
+    let second = (home(&mut nodes[0])? + 1) % 3;
+    let mut client = Client::connect(&lab, 9)?;
+    client.follow(
+        &mut nodes[0],
+        &format!("schedule migrate web {}", second + 1),
+    )?;
+    nodes[second].refuses("vm migrate web-1 1", "belongs to the scheduler")?;
+
+    let count = client.get()?;
+    nodes[0].ask(&format!("schedule drain {}", second + 1))?;
+    nodes[0].expect("schedule nodes", "drained")?;
+    assert_eq!(client.get()?, count + 1);
+    nodes[second].expect_nothing_left()?;
+
+    // A node that stands still is dead to the others, and must not run the machine when it goes on.
+    let third = home(&mut nodes[0])?;
+    nodes[third].monitor()?.pause(Deadline::after(WITHIN))?;
+    let (begun, last) = (Instant::now(), 3 - second - third);
+    nodes[last].expect("vm list", "running")?;
+    assert_eq!(Client::connect(&lab, 9)?.get()?, 1);
+    println!("its replacement answers after {:?}", begun.elapsed());
+    nodes[third].monitor()?.resume(Deadline::after(WITHIN))?;
+    nodes[third].expect_nothing_left()?;
+    nodes[last].ask("schedule remove web")?;
+    nodes[last].expect_nothing_left()
+}
