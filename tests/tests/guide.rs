@@ -104,6 +104,7 @@ impl Copy {
             .args(["--offline", "--locked", "--quiet"])
             // Compiling takes longer than these few tests run.
             .args(["--config", "profile.dev.package.rayos-kernel.opt-level=0"])
+            .args(["--config", "profile.dev.package.rayos-kernel.debug=false"])
             .args(SEPARATE.map(|name| format!("--config=profile.dev.package.{name}.debug=false")))
             .args(arguments)
             .env("CARGO_TARGET_DIR", workspace::cache().join("guide/target"))

@@ -168,6 +168,8 @@ pub fn make_disk(
     File::create(image)?.set_len(bytes)?;
     let mut shape = Shape::new(Boot::Pvh)
         .cores(1)
+        // A machine outside of a cluster would found a store of its own on the disk.
+        .setting("node=1 cluster-key=only-for-formatting")
         .virtio(Device::new("disk0", Role::Disk(image.into())));
     shape.build = build;
     let mut session = Session::boot(&shape)?;

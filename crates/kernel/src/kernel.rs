@@ -130,7 +130,8 @@ impl Kernel {
             self.account(index, start);
         }
         let now = self.around.now();
-        if self.around.machine.rest_devices(now) {
+        let polls_at = self.around.polls_at.take();
+        if polls_at.is_none() && self.around.machine.rest_devices(now) {
             return Some(now);
         }
         let around = &*self.around;
@@ -140,6 +141,7 @@ impl Kernel {
         let subsystems = subsystems.filter_map(|it| it.next_deadline(around));
         let own = [
             around.machine.next_device_deadline(now),
+            polls_at,
             around.power_deadline(),
             around.background_deadline(now),
         ];

@@ -1,5 +1,8 @@
 //! Debian's kernels as guests.
 
+use std::io::Write;
+use std::net::TcpStream;
+
 use rayos_tests::{form, screen};
 use xtask::linux::MARKER;
 use xtask::serve_once::serve_once;
@@ -43,6 +46,20 @@ fn a_stock_linux_boots_answers_and_leaves_nothing() -> Result<()> {
     node.ask("vm stop one")?;
     node.expect("vm list", "powered off")?;
     node.expect_nothing_left()
+}
+
+#[test]
+fn a_person_reaches_the_shell_of_linux_by_telnet() -> Result<()> {
+    if !form::is_long() {
+        form::say_skipped("it boots one more Linux; `cargo xtask test --long` runs it");
+        return Ok(());
+    }
+    let (lab, [mut node, _]) = copies::cluster(System::Debian, "")?;
+    node.start("one", &format!("{LINUX} 'cmdline=console=ttyS0 quiet telnet=1 address=10.78.0.9/24'"))?;
+    node.printed("one", MARKER)?;
+    let mut stream = lab.within(|| Ok(TcpStream::connect_timeout(&([10, 78, 0, 9], 23).into(), WITHIN)?))?;
+    stream.write_all(b"echo by telnet $((6 * 7)) >/dev/console\r\n")?;
+    node.printed("one", "by telnet 42").map(drop)
 }
 
 /// The guest has an address of its own in the network that the node is in.

@@ -23,6 +23,9 @@ fn a_machine_is_placed_migrates_in_a_drain_and_is_replaced_when_its_node_dies() 
         "schedule vm big kernel=vmlinuz mem=1G",
         "schedule vm odd kernel=absent mem=8",
     ])?;
+    for node in 1..=3 {
+        nodes[0].expect("schedule nodes", &format!("[{node},{READY}"))?;
+    }
     nodes[0].expect("schedule why big", "not enough memory")?;
     nodes[0].expect("schedule why odd", "absent: ")?;
     nodes[0].all(&["schedule remove big", "schedule remove odd"])?;
@@ -47,6 +50,8 @@ fn a_machine_is_placed_migrates_in_a_drain_and_is_replaced_when_its_node_dies() 
     nodes[last].expect("vm list", "running")?;
     assert_eq!(Client::connect(&lab, 9)?.get()?, 1);
     println!("its replacement answers after {:?}", begun.elapsed());
+    // The client's ARP would find it after half a minute.
+    assert!(begun.elapsed() < Duration::from_secs(20));
     nodes[third].monitor()?.resume(Deadline::after(WITHIN))?;
     nodes[third].expect_nothing_left()?;
     nodes[last].ask("schedule remove web")?;

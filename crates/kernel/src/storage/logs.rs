@@ -45,19 +45,19 @@ pub type Tell<'a> = dyn FnMut(Level, fmt::Arguments<'_>) + 'a;
 
 /// Reports damage to the kernel log, once.
 pub fn tell_news(log: &mut Log, name: &str, tell: &mut Tell<'_>) {
+    let Some(news) = log.take_news() else { return };
     let disk = log.view().region.disk;
-    match log.take_news() {
-        Some(LogNews::Damaged(damage)) => tell(
+    match news {
+        LogNews::Damaged(damage) => tell(
             Level::Error,
             format_args!("{name} log on disk{disk}: {damage}; see storage accept-loss"),
         ),
-        Some(LogNews::Mended { batches }) => tell(
+        LogNews::Mended { batches } => tell(
             Level::Warn,
             format_args!(
                 "{name} log on disk{disk}: repaired from its second copy (batches: {batches})"
             ),
         ),
-        None => {}
     }
 }
 

@@ -44,6 +44,8 @@ pub struct Around {
     pub jobs: Jobs,
     /// Something has changed that `Subsystem::save` lists.
     pub is_unsaved: bool,
+    /// Devices are not asked for interrupts after this tick; the next one comes by then.
+    pub polls_at: Option<Instant>,
     pub(super) background: Vec<(Task, Reply<Result<(), Failure>>)>,
     pub(super) collecting: Cell<Collecting>,
     roster: &'static [Entry],
@@ -70,6 +72,7 @@ impl Around {
             spans: Spans::new(1),
             jobs: Jobs::default(),
             is_unsaved: false,
+            polls_at: None,
             background: Vec::new(),
             collecting: Cell::default(),
             roster,

@@ -95,7 +95,8 @@ fn a_disk_that_is_too_small_says_so_and_keeps_the_last_settings_that_fit() {
     }
     site.world.run_for(Duration::from_secs(1));
     site.world.serial(0).take_arrived();
-    assert!(site.ask(0, "log warn").contains("not saved"));
+    let log = site.ask(0, "log error");
+    assert!(log.contains("not saved"), "{log}");
     cut_power(&mut site);
     assert!(site.ask(0, "network").contains("web"));
 }

@@ -5,7 +5,7 @@ use rayos_kernel::net::checksum::checksum;
 use rayos_kernel::net::network::Network;
 use rayos_kernel::net::transport::seal;
 use rayos_sim::segment::{Segment, SegmentPort};
-use rayos_sim::{Settings, World};
+use rayos_sim::{DiskSettings, Settings, World};
 use serde_json::Value;
 use std::net::{Ipv4Addr, SocketAddrV4};
 
@@ -47,6 +47,7 @@ impl Site {
                 seed: node,
                 command_line: format!("shell=framed ip=192.0.2.{node}/24 dns=192.0.2.99 {cluster}"),
                 segments: cards.iter().map(|it| segments[*it].clone()).collect(),
+                disks: vec![DiskSettings::ssd(24)],
                 ..Settings::default()
             }
         });

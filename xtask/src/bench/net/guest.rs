@@ -25,6 +25,7 @@ pub struct Guest {
     /// Dropped before the network that it is on.
     inner: guest::Guest,
     pub namespace: Namespace,
+    is_limit: bool,
 }
 
 impl Guest {
@@ -36,6 +37,23 @@ impl Guest {
         Ok(Guest {
             inner: guest::Guest::boot_rayos(shape)?,
             namespace,
+            is_limit: false,
+        })
+    }
+
+    /// A RayOS that gives each buffer back to the card unread; it answers nothing.
+    pub fn boot_limit() -> anyhow::Result<Guest> {
+        let namespace = network()?;
+        let mut inner = guest::Guest::boot_rayos(shape(&namespace).setting("ip=off"))?;
+        inner.ask_rayos("network create ring --direct --uplink eth0", ASK_WITHIN)?;
+        inner.pause()?;
+        namespace.ip(&format!(
+            "neigh add {GUEST} lladdr {HARDWARE_ADDRESS} dev {TAP}"
+        ))?;
+        Ok(Guest {
+            inner,
+            namespace,
+            is_limit: true,
         })
     }
 
@@ -49,6 +67,7 @@ impl Guest {
         Ok(Guest {
             inner: guest::Guest::boot_linux(shape, &linux.kernel, &linux.initramfs, marker)?,
             namespace,
+            is_limit: false,
         })
     }
 
@@ -83,6 +102,12 @@ impl Guest {
     pub fn discarded_datagrams(&mut self) -> anyhow::Result<u64> {
         if !self.inner.is_rayos() {
             return self.namespace.within(|| load::told_count(GUEST))?;
+        }
+        if self.is_limit {
+            let document = self.inner.ask_rayos("netio", ASK_WITHIN)?;
+            let count =
+                table(&document, "data path").and_then(|it| it["fields"]["frames"].as_u64());
+            return count.with_context(|| format!("`netio` counts no frames: {document}"));
         }
         let document = self.inner.ask_rayos("net services", ASK_WITHIN)?;
         let count = table(&document, "services")

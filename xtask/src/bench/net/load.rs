@@ -100,8 +100,9 @@ pub fn flood(guest: &mut Guest) -> anyhow::Result<f64> {
     let before = guest.discarded_datagrams()?;
     let (sent, elapsed) = guest.within(|| pour(GUEST))?;
     let arrived = guest.discarded_datagrams()?.saturating_sub(before);
+    // The limit counts all frames, and the host sends a few of its own.
     ensure!(
-        arrived <= sent,
+        arrived <= sent + sent / 100,
         "{arrived} of {sent} datagrams arrived, which cannot be"
     );
     Ok(arrived as f64 / elapsed.as_secs_f64())

@@ -23,6 +23,14 @@ struct Task {
 const FASTER: Promise = Promise::AtLeast(2.0);
 const SOONER: Promise = Promise::AtMost(1.0);
 
+/// The one load that needs no answers, and so the one that the limit can take.
+const FLOOD: Task = Task {
+    conditions: "UDP into the guest, flooded",
+    unit: Unit::PerSecond("packets"),
+    promise: FASTER,
+    measure: |guest| load::flood(guest),
+};
+
 const TASKS: &[Task] = &[
     Task {
         conditions: "TCP into the guest",
@@ -36,12 +44,7 @@ const TASKS: &[Task] = &[
         promise: FASTER,
         measure: |guest| guest.within(|| load::receive_stream(GUEST)),
     },
-    Task {
-        conditions: "UDP into the guest, flooded",
-        unit: Unit::PerSecond("packets"),
-        promise: FASTER,
-        measure: |guest| load::flood(guest),
-    },
+    FLOOD,
     Task {
         conditions: "UDP echo, 64 on their way",
         unit: Unit::PerSecond("packets"),
@@ -83,11 +86,12 @@ pub fn bench() -> anyhow::Result<Bench> {
     Ok(compare(
         ("RayOS", rayos),
         (&format!("Linux {}", guest.version), linux),
+        Guest::boot_limit()?,
         page_bytes,
     ))
 }
 
-fn compare(ours: (&str, Guest), peer: (&str, Guest), page_bytes: usize) -> Bench {
+fn compare(ours: (&str, Guest), peer: (&str, Guest), limit: Guest, page_bytes: usize) -> Bench {
     let share = |(name, guest): (&str, Guest)| (name.to_string(), Rc::new(RefCell::new(guest)));
     let (ours, peer) = (share(ours), share(peer));
     let comparisons = TASKS.iter().map(|task| Comparison {
@@ -97,13 +101,20 @@ fn compare(ours: (&str, Guest), peer: (&str, Guest), page_bytes: usize) -> Bench
         unit: task.unit,
         promise: task.promise,
     });
+    let with_limit = Comparison {
+        conditions: FLOOD.conditions.to_string(),
+        ours: contender(&ours, &FLOOD),
+        peer: contender(&share(("the limit", limit)), &FLOOD),
+        unit: FLOOD.unit,
+        promise: Promise::AtLeast(0.8),
+    };
     Bench {
         name: "net",
         notes: vec![
             "Each guest has a network namespace of its own on this host: a tap with virtio's header, which QEMU's virtio-net-pci is on, without vhost. The measuring side is the same code of xtask, in that namespace; `wrk` for HTTP.".to_string(),
             format!("The guest offers discard, echo and chargen over TCP and UDP and a page of {page_bytes} bytes over HTTP: the kernel itself in RayOS, a program of ours and nginx (one worker, a file) in Linux. The guest that is not measured stands still."),
         ],
-        comparisons: comparisons.collect(),
+        comparisons: comparisons.chain([with_limit]).collect(),
     }
 }
 

@@ -1,5 +1,6 @@
 //! Starts a machine: loads and hashes its files, a piece in each tick.
 
+use super::devices::link::Link;
 use super::guest::Body;
 use super::linux::{self, Loader};
 use super::machine::Parts;
@@ -136,9 +137,15 @@ impl Guests {
             return;
         };
         let (name, by, reply) = (guest.settings.name.clone(), launch.by, launch.reply.take());
+        let is_scheduled = guest.settings.is_scheduled;
         guest.body = Body::Off;
         let result = loaded.and_then(|(parts, digest)| {
-            self.switch_on(around, &name, parts, (by, digest)).map(drop)
+            let running = self.switch_on(around, &name, parts, (by, digest))?;
+            if is_scheduled {
+                // Switches may still send its frames to the node of the machine that it replaces.
+                running.link.iter_mut().for_each(Link::announce);
+            }
+            Ok(())
         });
         if let Err(failure) = &result {
             self.all[index].note_end(around, Level::Warn, &failure.text);

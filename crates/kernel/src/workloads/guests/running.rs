@@ -35,6 +35,8 @@ use core::sync::atomic::Ordering::SeqCst;
 const SLICES_MAX: u32 = 20;
 /// What a slice counts against a limit at least; it also costs the control loop some ticks.
 const CHARGE_MIN: Duration = Duration::from_millis(2);
+/// A guest that got so much in a tick has a slice to itself; else each further frame would take its core away.
+const STREAM_BYTES: usize = 16 << 10;
 const LOST: Turn = Turn::Failed("lost; this is an error of RayOS");
 
 /// What a machine has used since its start on this node.
@@ -76,6 +78,7 @@ pub struct Running {
     pub subscription: Subscription,
     /// It has used its share of the processor until then.
     rests_until: Instant,
+    shares_core: bool,
     pub is_paused: bool,
     /// The command that works on it; that ends however the command ends.
     pub claim: Weak<Cell<Grip>>,
@@ -90,7 +93,7 @@ impl Running {
         around: &mut Around,
         settings: &Settings,
         parts: Parts,
-        disk: Option<Disk>,
+        mut disk: Option<Disk>,
     ) -> Result<Box<Self>, &'static str> {
         let Parts {
             mut board,
@@ -106,6 +109,8 @@ impl Running {
             .inspect_err(|_| Security::release_tenant(around, tenant))?;
         board.chips.devices.disk_blocks = disk.as_ref().map_or(0, |it| it.blocks);
         board.chips.devices.has_work = true;
+        let shares_core = processors.iter().any(|it| it.shares_core);
+        disk.iter_mut().for_each(|it| it.shares_core = shares_core);
         let processors = processors
             .into_iter()
             .map(|it| Whereabouts::Here(it, Turn::Spent, now));
@@ -124,6 +129,7 @@ impl Running {
             policy: Policy::default(),
             subscription: Subscription::default(),
             rests_until: now,
+            shares_core,
             is_paused: false,
             claim: Weak::new(),
             ending: None,
@@ -311,6 +317,9 @@ impl Running {
         }
         if let Some(link) = &mut self.link {
             link.transmit(around, account);
+            if core::mem::take(&mut link.received_bytes) >= STREAM_BYTES && self.shares_core {
+                around.polls_at = Some(around.now() + SLICE + SLICE);
+            }
         }
     }
 

@@ -44,6 +44,8 @@ pub struct Disk {
     pub blocks: u64,
     /// While the machine migrates: the chunks that it has written.
     pub written: Option<BTreeSet<u64>>,
+    /// Guest and control loop take turns on one core, so each interrupt of the guest costs a tick.
+    pub shares_core: bool,
     pending: Vec<Pending>,
 }
 
@@ -61,6 +63,7 @@ impl Disk {
             volume,
             blocks,
             written: None,
+            shares_core: false,
             pending: Vec::new(),
         }
     }
@@ -69,12 +72,26 @@ impl Disk {
         self.pending.is_empty()
     }
 
+    /// On a shared core, the pieces of one long transfer are answered together.
     pub fn has_answer(&self) -> bool {
-        self.pending.iter().any(|it| it.answer.has_come())
+        let come = self
+            .pending
+            .iter()
+            .filter(|it| it.answer.has_come())
+            .count();
+        let continues =
+            |[one, next]: &[Pending; 2]| one.transfer.block + CHUNK_BLOCKS == next.transfer.block;
+        come > 0
+            && (come == self.pending.len()
+                || !self.shares_core
+                || !self.pending.array_windows().all(continues))
     }
 
     /// Gives the volume's answers to the guest.
     pub fn finish(&mut self, around: &mut Around, account: &Account, board: &mut Board) {
+        if !self.has_answer() {
+            return;
+        }
         for pending in self.pending.extract_if(.., |it| it.answer.has_come()) {
             let Pending {
                 message, transfer, ..
@@ -114,6 +131,11 @@ impl Disk {
         board: &mut Board,
         desk: &mut Desk,
     ) {
+        board
+            .chips
+            .devices
+            .transport(Kind::Disk)
+            .set_awaited(0, &mut board.memory, true);
         for _ in 0..BATCH {
             let transport = board.chips.devices.transport(Kind::Disk);
             if self.pending.len() == PENDING_MAX {

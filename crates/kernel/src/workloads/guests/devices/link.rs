@@ -22,6 +22,8 @@ pub struct Link {
     leaving: VecDeque<Delivery>,
     /// The card or the quota takes no more now.
     is_blocked: bool,
+    /// Given to the card since somebody has last taken the number.
+    pub received_bytes: usize,
 }
 
 impl Link {
@@ -45,6 +47,7 @@ impl Link {
             arriving: VecDeque::new(),
             leaving: VecDeque::new(),
             is_blocked: false,
+            received_bytes: 0,
         })
     }
 
@@ -123,7 +126,10 @@ impl Link {
             match account.admit_frame(around, operation, || {
                 others_port(&frame.bytes, Direction::In)
             }) {
-                Ok(_) => card.received.push_back(frame),
+                Ok(_) => {
+                    self.received_bytes += frame.bytes.len();
+                    card.received.push_back(frame);
+                }
                 Err(Denial::Refused) => {}
                 Err(Denial::NotYet) => {
                     self.arriving.push_front(frame);

@@ -159,6 +159,10 @@ impl Devices {
 
     /// Does a bounded part of what needs nothing of the node.
     pub fn work(&mut self, memory: &mut GuestMemory) {
+        if self.has_news {
+            // The control loop is coming, and will find further requests by itself.
+            self.transport(Kind::Disk).set_awaited(0, memory, false);
+        }
         if self.has_work {
             let before = (self.card.sent.len(), self.card.has_room());
             self.has_work = self

@@ -64,7 +64,12 @@ impl NetworkCard {
 
     /// Gives the guest what has come, and takes what it sends; says whether there is more.
     pub fn work(&mut self, transport: &mut Transport, memory: &mut GuestMemory) -> bool {
-        while self.receive(transport, memory).is_some() {}
+        if !self.received.is_empty() {
+            // Before the look at the queue, or a buffer from another processor could be missed.
+            transport.set_awaited(RECEIVE, memory, true);
+            while self.receive(transport, memory).is_some() {}
+            transport.set_awaited(RECEIVE, memory, !self.received.is_empty());
+        }
         for _ in 0..FRAMES_MAX {
             if is_full(&self.sent) {
                 return false;

@@ -7,7 +7,8 @@ use crate::memory::guest::GuestMemory;
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
-pub const QUEUE_SIZE: u16 = 256;
+/// Room for as many of the longest requests as a disk takes at a time.
+pub const QUEUE_SIZE: u16 = 512;
 /// Buffers of one message: the longest request to a disk has 34.
 const PARTS_MAX: usize = 40;
 
@@ -85,6 +86,14 @@ impl Queue {
             index = (entry >> 112) as u16;
         }
         None
+    }
+
+    /// Tells the driver whether it has to announce new buffers, which costs an exit.
+    pub fn set_awaited(&self, memory: &mut GuestMemory, is_awaited: bool) {
+        const NO_NOTIFY: u16 = 1;
+        if self.is_ready {
+            memory.store(self.at(USED, 0), if is_awaited { 0 } else { NO_NOTIFY });
+        }
     }
 
     pub const fn put_back(&mut self, count: u16) {

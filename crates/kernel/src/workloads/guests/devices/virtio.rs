@@ -115,6 +115,10 @@ impl Transport {
         message
     }
 
+    pub fn set_awaited(&self, queue: usize, memory: &mut GuestMemory, is_awaited: bool) {
+        self.queues[queue].set_awaited(memory, is_awaited);
+    }
+
     /// The messages that were taken last will be taken again.
     pub const fn put_back(&mut self, queue: usize, count: usize) {
         self.queues[queue].put_back(count as u16);
