@@ -55,9 +55,17 @@ fn a_person_reaches_the_shell_of_linux_by_telnet() -> Result<()> {
         return Ok(());
     }
     let (lab, [mut node, _]) = copies::cluster(System::Debian, "")?;
-    node.start("one", &format!("{LINUX} 'cmdline=console=ttyS0 quiet telnet=1 address=10.78.0.9/24'"))?;
+    node.start(
+        "one",
+        &format!("{LINUX} 'cmdline=console=ttyS0 quiet telnet=1 address=10.78.0.9/24'"),
+    )?;
     node.printed("one", MARKER)?;
-    let mut stream = lab.within(|| Ok(TcpStream::connect_timeout(&([10, 78, 0, 9], 23).into(), WITHIN)?))?;
+    let mut stream = lab.within(|| {
+        Ok(TcpStream::connect_timeout(
+            &([10, 78, 0, 9], 23).into(),
+            WITHIN,
+        )?)
+    })?;
     stream.write_all(b"echo by telnet $((6 * 7)) >/dev/console\r\n")?;
     node.printed("one", "by telnet 42").map(drop)
 }

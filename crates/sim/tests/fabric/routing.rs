@@ -136,3 +136,43 @@ fn networks_share_packets_and_names_only_with_a_route() {
         routed(inside, "10.88.0.1:53", "10.88.0.2:999", b"!")
     );
 }
+
+#[test]
+fn a_machine_reaches_a_container_of_its_network_and_the_outside_does_not() {
+    const SYN_ACK: u8 = 0x12;
+    let (mut site, machine, inside, outside) = web();
+    site.world.lay_out(0, "disk0");
+    site.pass(1_000_000);
+    let program = rayos_sim::programs::compile("web").unwrap();
+    site.world.put_file(0, "page.wasm", &program).unwrap();
+    site.ask(0, "containers run page.wasm --network web --expose 81");
+    let asking = udp(
+        inside,
+        "10.88.0.2:999",
+        "10.88.0.1:53",
+        &query("page.web.internal"),
+    );
+    assert!(site.carry(machine, &asking, machine)[0].ends_with(&[10, 88, 0, 3]));
+    let mut is_accepted = |host, macs, ends: [[u8; 4]; 2]| {
+        let syn = [
+            9, 9, 0, 81, 0, 0, 0, 1, 0, 0, 0, 0, 0x50, 2, 9, 9, 0, 0, 0, 0,
+        ];
+        let answers = site.carry(host, &packet(macs, ends.map(Into::into), 6, &syn), host);
+        answers.iter().any(|it| it.get(47) == Some(&SYN_ACK))
+    };
+    assert!(!is_accepted(
+        Wire(0),
+        outside,
+        [[192, 0, 2, 99], [10, 88, 0, 3]]
+    ));
+    assert!(!is_accepted(
+        Wire(0),
+        outside,
+        [[192, 0, 2, 99], [192, 0, 2, 1]]
+    ));
+    assert!(is_accepted(
+        machine,
+        inside,
+        [[10, 88, 0, 2], [10, 88, 0, 3]]
+    ));
+}

@@ -7,6 +7,7 @@ use super::SWITCH_PORTS_MAX;
 use super::headers::{Mac, array_at};
 use super::loss::Loss;
 use super::names::{DOMAIN, is_label};
+use crate::base::digest::sha256;
 use crate::base::time::{Duration, Instant};
 use alloc::collections::BTreeMap;
 use alloc::string::String;
@@ -87,6 +88,12 @@ impl LeasePool {
         }
     }
 
+    pub fn has_containers(&self) -> bool {
+        self.all
+            .values()
+            .any(|it| it.expires == Instant::FAR_FUTURE)
+    }
+
     pub fn of(&self, hardware: Mac) -> Option<(Ipv4Addr, &GivenLease)> {
         self.all
             .iter()
@@ -145,7 +152,7 @@ impl LeasePool {
             }
             Some([REQUEST]) if wanted == Some(address) => {
                 let claimed = option(HOST_NAME).and_then(|it| str::from_utf8(it).ok());
-                self.bind(now, (address, offer), workload, claimed);
+                self.bind(now, (address, from), workload, claimed);
                 ACK
             }
             Some([REQUEST]) => NAK,
@@ -173,15 +180,23 @@ impl LeasePool {
 
     /// A lease from before a reboot; its host may use it for up to a whole term.
     pub fn restore(&mut self, now: Instant, address: Ipv4Addr, hardware: Mac) {
-        let lease = GivenLease {
-            hardware,
-            name: String::new(),
-            is_bound: true,
-            expires: now,
-        };
         if self.range.contains(&address.to_bits()) {
-            self.bind(now, (address, lease), None, None);
+            self.bind(now, (address, hardware), None, None);
         }
+    }
+
+    /// A lease without an end, for a container.
+    pub fn reserve(&mut self, now: Instant, name: &str) -> Option<Ipv4Addr> {
+        // The same after a reboot; a group's address, so that no client can have it.
+        let [a, b, c, d, e, ..] = sha256(&[name.as_bytes()]);
+        let hardware = Mac::of([3, a, b, c, d, e]);
+        let address = self
+            .of(hardware)
+            .map(|it| it.0)
+            .or_else(|| self.free_address(None, true))?;
+        self.bind(now, (address, hardware), Some(name), None);
+        self.all.get_mut(&address)?.expires = Instant::FAR_FUTURE;
+        Some(address)
     }
 
     fn has_spare(&self) -> bool {
@@ -199,7 +214,7 @@ impl LeasePool {
     fn bind(
         &mut self,
         now: Instant,
-        (address, mut lease): (Ipv4Addr, GivenLease),
+        (address, hardware): (Ipv4Addr, Mac),
         workload: Option<&str>,
         claimed: Option<&str>,
     ) {
@@ -211,8 +226,12 @@ impl LeasePool {
             other.name.clear();
         }
         let claimed = claimed.filter(|it| is_label(it) && self.find(it).is_none());
-        lease.name = workload.or(claimed).unwrap_or_default().into();
-        (lease.is_bound, lease.expires) = (true, now + Duration::from_secs(LEASE_SECONDS.into()));
+        let lease = GivenLease {
+            hardware,
+            name: workload.or(claimed).unwrap_or_default().into(),
+            is_bound: true,
+            expires: now + Duration::from_secs(LEASE_SECONDS.into()),
+        };
         self.all.insert(address, lease);
     }
 

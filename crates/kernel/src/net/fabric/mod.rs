@@ -12,6 +12,7 @@ mod classes;
 mod codel;
 pub(super) mod commands;
 mod connections;
+mod containers;
 mod decide;
 mod egress;
 mod flows;
@@ -37,6 +38,7 @@ mod turn;
 mod upkeep;
 
 pub use classes::LANES;
+pub use containers::NetworkSeat;
 pub use junction::Junction;
 
 use super::firewall::Hash;
@@ -136,7 +138,7 @@ pub struct Fabric {
     is_configured: bool,
     /// Settings or links have changed, and `Path::settle` has not run yet.
     is_changed: bool,
-    /// A client has spoken with a DHCP server since the last tick.
+    /// Leases may have changed since the last tick.
     has_leased: bool,
     /// The next tick has work.
     has_more: bool,

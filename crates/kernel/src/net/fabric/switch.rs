@@ -108,6 +108,13 @@ impl Switch {
         )
     }
 
+    pub fn has_containers(&self) -> bool {
+        self.gateway
+            .iter()
+            .flat_map(|it| &it.leases)
+            .any(LeasePool::has_containers)
+    }
+
     pub fn mtu(&self) -> usize {
         1500 - self.tunnel.as_ref().map_or(0, Tunnel::overhead_bytes)
     }
@@ -137,7 +144,9 @@ impl Fabric {
             || switch.tunnel.as_ref().is_some_and(|it| it.peers.is_empty())
         {
             NetworkState::Configuring
-        } else if ports.any(|it| it.is_up && it.kind != PortKind::Gateway) {
+        } else if switch.has_containers()
+            || ports.any(|it| it.is_up && it.kind != PortKind::Gateway)
+        {
             NetworkState::Active
         } else {
             NetworkState::Created

@@ -145,8 +145,14 @@ impl Path<'_> {
             switch
                 .addresses
                 .forget(|_, seen| seen + switch.ageing <= now);
-            if let Some(leases) = switch.gateway.as_mut().and_then(|it| it.leases.as_mut()) {
-                leases.all.retain(|_, it| now < it.expires);
+            if let Some(gateway) = &mut switch.gateway
+                && let Some(leases) = &mut gateway.leases
+                && let Some(own) = self.inlet.out.stack.interfaces.get_mut(gateway.interface)
+            {
+                for (address, _) in leases.all.extract_if(.., |_, it| it.expires <= now) {
+                    own.floating.retain(|it| *it != address);
+                    fabric.has_leased = true;
+                }
             }
         }
     }

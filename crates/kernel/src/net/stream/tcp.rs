@@ -13,6 +13,8 @@ use core::net::IpAddr;
 #[derive(Clone, Default)]
 pub struct ServicePorts {
     listeners: Map<u16, ListenerId, TCP_LISTENERS_MAX>,
+    /// Without one, all addresses of the node.
+    address: Option<IpAddr>,
     /// Who hears of connections that come to these ports, or begin here.
     pub audience: Audience,
 }
@@ -21,13 +23,20 @@ impl ServicePorts {
     /// For a server that asks for `next_news`.
     pub fn heard_by(audience: Audience) -> Self {
         Self {
-            listeners: Map::new(),
             audience,
+            ..Self::default()
+        }
+    }
+
+    pub fn at(address: IpAddr) -> Self {
+        Self {
+            address: Some(address),
+            ..Self::default()
         }
     }
 
     pub fn listen(&mut self, tcp: &mut Tcp, port: u16, backlog: usize) -> Result<(), TcpError> {
-        let listener = tcp.listen(Tenant::KERNEL, None, port, backlog)?;
+        let listener = tcp.listen(Tenant::KERNEL, self.address, port, backlog)?;
         self.keep(port, listener)
     }
 
@@ -39,7 +48,7 @@ impl ServicePorts {
         port: u16,
         patience: Duration,
     ) -> Result<(), TcpError> {
-        let listener = tcp.listen_for_requests(Tenant::KERNEL, None, port, patience)?;
+        let listener = tcp.listen_for_requests(Tenant::KERNEL, self.address, port, patience)?;
         self.keep(port, listener)
     }
 

@@ -24,7 +24,7 @@ pub const ROWS: Rows = &[command(
     Group::Workloads,
     "containers",
     "run WebAssembly programs",
-    "IMAGE is a program that was stored with pull or by HTTP, a .wasm file of the exchange partition, or HOST/NAME:TAG in a registry, built for wasm32-wasip1. Options of run and create: --name NAME, --port PORT[:INNER], --handler cgi, --env NAME=VALUE, --volume FOLDER:PATH, --secret NAME, --pod POD, --tenant TENANT, --expose PORT, --connect HOST:PORT, --health, --startup, --liveness or --readiness /PATH|tcp|exec:ARGUMENTS, --memory SIZE, --cpu SHARE, --disk SIZE, --bandwidth SIZE, --project FILE, --restart never|on-failure|always, and -- before the program's own arguments.",
+    "IMAGE is a program that was stored with pull or by HTTP, a .wasm file of the exchange partition, or HOST/NAME:TAG in a registry, built for wasm32-wasip1. Options of run and create: --name NAME, --port PORT[:INNER], --handler cgi, --env NAME=VALUE, --volume FOLDER:PATH, --secret NAME, --pod POD, --network NETWORK, --tenant TENANT, --expose PORT, --connect HOST:PORT, --health, --startup, --liveness or --readiness /PATH|tcp|exec:ARGUMENTS, --memory SIZE, --cpu SHARE, --disk SIZE, --bandwidth SIZE, --project FILE, --restart never|on-failure|always, and -- before the program's own arguments.",
     actions! {
         "list" [] "list containers", LOOK, look(list);
         "run" [required("IMAGE", Word::File), any_number_of("OPTION", Word::Phrase(offer))]

@@ -27,7 +27,7 @@ pub enum Goal {
     Completed,
 }
 
-const KNOWN: &str = "image, command, ports, expose, connect, environment, volumes, secrets, pod, tenant, restart, \
+const KNOWN: &str = "image, command, ports, expose, connect, environment, volumes, secrets, pod, networks, tenant, restart, \
     depends_on, handler, mem_limit, cpus, disk_limit, bandwidth, healthcheck, startupProbe, livenessProbe and readinessProbe";
 
 #[derive(Default)]
@@ -284,6 +284,7 @@ impl Service {
             ("expose", []) => "--expose",
             ("connect", []) => "--connect",
             ("secrets", []) => "--secret",
+            ("networks", []) => "--network",
             ("pod", []) => "--pod",
             ("tenant", []) => "--tenant",
             ("healthcheck", _) => return self.probe("--health").set(more, value),
@@ -434,7 +435,7 @@ services:
     fn what_is_not_understood_is_named_with_its_line() {
         let error = |text: &str| parse(text).expect_err("it is wrong");
         assert!(
-            error("services:\n  a:\n    networks: x").starts_with("line 3: unknown key networks")
+            error("services:\n  a:\n    sysctls: x").starts_with("line 3: unknown key sysctls")
         );
         assert!(error("services:\n\ta:").starts_with("line 2: indent"));
         assert!(error("hello").starts_with("line 1: a colon"));

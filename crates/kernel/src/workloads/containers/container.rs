@@ -12,6 +12,7 @@ use super::settings::{Restart, Settings};
 use super::tenants::Lease;
 use crate::base::fixed::Text;
 use crate::base::time::{Duration, Instant};
+use crate::net::fabric::NetworkSeat;
 use crate::subsystem::{Answer, Reply};
 use crate::workloads::name::Name;
 use crate::workloads::wasi::Mount;
@@ -135,6 +136,7 @@ pub struct Container {
     pub lease: Option<Lease>,
     /// Its ports are open.
     pub has_ports: bool,
+    pub seat: Option<Box<NetworkSeat>>,
     /// Who waits for it to run.
     pub starter: Option<Starter>,
     /// It has never run, and whoever wanted it to has heard why.
@@ -176,6 +178,7 @@ impl Container {
             checked: None,
             lease: None,
             has_ports: false,
+            seat: None,
             starter: None,
             is_discarded: false,
             has_run: false,

@@ -74,28 +74,7 @@ impl Links {
         let connections = &mut instance.world_mut().connections;
         self.has_piped = self.exchange_pipes(connections);
         let mut is_news = self.has_piped;
-        for (index, &port) in ports.iter().enumerate() {
-            while takes_more
-                && connections.has_room()
-                && let Some(stream) = outside.streams.accept(port)
-            {
-                is_news = true;
-                match connections.open(index) {
-                    Some(place) => {
-                        if let Ok(connection) = connections.get(place) {
-                            connection.ends =
-                                outside.streams.remote(stream).map(|it| (it.address, port));
-                        }
-                        self.streams.push(Link {
-                            place,
-                            stream,
-                            port,
-                        });
-                    }
-                    None => outside.streams.release(stream),
-                }
-            }
-        }
+        is_news |= takes_more && self.accept(connections, ports, outside.streams);
         // Connections take turns at a limited bandwidth.
         let is_released = self
             .meter
@@ -123,6 +102,37 @@ impl Links {
             }
             true
         });
+        is_news
+    }
+
+    /// The ports are those of its first listeners. Says whether a connection has come.
+    pub fn accept(
+        &mut self,
+        connections: &mut Connections,
+        ports: &[u16],
+        streams: &mut dyn Streams,
+    ) -> bool {
+        let mut is_news = false;
+        for (index, &port) in ports.iter().enumerate() {
+            while connections.has_room()
+                && let Some(stream) = streams.accept(port)
+            {
+                is_news = true;
+                match connections.open(index) {
+                    Some(place) => {
+                        if let Ok(connection) = connections.get(place) {
+                            connection.ends = streams.remote(stream).map(|it| (it.address, port));
+                        }
+                        self.streams.push(Link {
+                            place,
+                            stream,
+                            port,
+                        });
+                    }
+                    None => streams.release(stream),
+                }
+            }
+        }
         is_news
     }
 

@@ -30,6 +30,7 @@ mod options;
 mod outgoing;
 mod pipe;
 mod pods;
+mod ports;
 pub mod printed;
 mod probe;
 mod probe_settings;

@@ -20,6 +20,7 @@ pub const OPTIONS: &[&str] = &[
     "--volume",
     "--secret",
     "--pod",
+    "--network",
     "--tenant",
     "--expose",
     "--connect",
@@ -79,6 +80,9 @@ impl Settings {
     pub fn words(&self) -> Vec<String> {
         let mut words = Vec::from(["--name".into(), self.name.to_string()]);
         let mut add = |option: &str, value: String| words.extend([option.into(), value]);
+        self.network
+            .iter()
+            .for_each(|it| add("--network", it.to_string()));
         self.pod.iter().for_each(|it| add("--pod", it.to_string()));
         if self.tenant != Tenant::KERNEL {
             add("--tenant", self.tenant.to_string());
@@ -136,6 +140,8 @@ impl Settings {
     fn set(&mut self, option: &str, value: &str) -> Option<()> {
         match option {
             "--name" => self.name = name::parse(value)?,
+            "--network" if self.network.is_some() => return None,
+            "--network" => self.network = Some(name::parse(value)?),
             "--pod" => self.pod = Some(name::parse(value)?),
             "--tenant" => self.tenant = Tenant::parse(value).filter(|it| !it.is_leased())?,
             "--project" => self.project = Some(value.into()),
@@ -208,6 +214,7 @@ fn parse_size(word: &str) -> Option<u64> {
 fn expected(option: &str) -> &'static str {
     match option {
         "--name" | "--pod" | "--secret" => "at most 32 letters, digits, - or _",
+        "--network" => "the name of one network; see network list",
         "--port" => "a port of this node and maybe one of the container, such as 8081:80",
         "--expose" => "another port of the container, such as 6379",
         "--connect" => "a host and a port, such as db.example:5432",

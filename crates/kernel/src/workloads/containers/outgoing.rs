@@ -1,4 +1,4 @@
-//! Connections that programs open: in their pod, or as `--connect` allows.
+//! Connections that programs open: in their pod or network, or by `--connect`.
 
 use super::Containers;
 use super::container::{Body, Container, State};
@@ -92,8 +92,15 @@ impl Container {
         let (host, now) = (host.clone(), around.now());
         let (_, answer) = self.outgoing.lookup.get_or_insert_with(|| {
             let (reply, answer) = question();
+            let neighbour = self
+                .seat
+                .as_ref()
+                .and_then(|it| around.get::<Network>().find_neighbour(it, &host));
             let is_allowed = self.settings.destinations.iter().any(|it| it.host == host);
-            if is_allowed && let Some(name) = dns::Name::parse(&host) {
+            // A host in the network must not take over a name that an operator has allowed.
+            if let Some(address) = neighbour.filter(|_| !is_allowed) {
+                reply.send(Ok(address));
+            } else if is_allowed && let Some(name) = dns::Name::parse(&host) {
                 // A refusal drops the reply, which ends the lookup.
                 let _ = around
                     .get_mut::<Outbound>()
@@ -103,9 +110,10 @@ impl Container {
         });
         let address = answer.take()?.ok().and_then(Result::ok);
         let (host, _) = self.outgoing.lookup.take()?;
+        let is_listed = self.settings.destinations.iter().any(|it| it.host == host);
         self.outgoing
             .resolved
-            .extend(address.map(|it| (host.clone(), it)));
+            .extend(address.filter(|_| is_listed).map(|it| (host.clone(), it)));
         self.connections()?.lookup = Lookup::Done(host, address);
         self.due = Some(now);
         Some(())
@@ -164,13 +172,20 @@ impl Containers {
     ) -> Result<StreamId, Errno> {
         let now = around.now();
         let Container {
-            settings, outgoing, ..
+            settings,
+            outgoing,
+            seat,
+            ..
         } = &self.all[from];
         let is_listed = settings.destinations.iter().any(|it| {
             let address = it.address().or(outgoing.resolved.get(&it.host).copied());
             (address, it.port) == (Some(to.address), to.port)
         });
-        let allowed = match is_listed {
+        let inside = seat
+            .as_ref()
+            .filter(|it| around.get::<Network>().is_neighbour(it, to))
+            .map(|it| it.address.into());
+        let allowed = match is_listed || inside.is_some() {
             true => self.all[from].check_destination(around, to),
             false => Err(format!("connection denied; allow it with --connect {to}")),
         };
@@ -185,7 +200,7 @@ impl Containers {
             return Err(Errno::Access);
         }
         let mut opened = Err(ConnectError::Full);
-        let source = self.all[from].floating_source(to.address, around);
+        let source = inside.or_else(|| self.all[from].floating_source(to.address, around));
         around.with(|network: &mut Network, around| {
             if let Some(source) = source {
                 let stream = network.tcp_mut().connect(now, Tenant::KERNEL, source, to);

@@ -58,6 +58,8 @@ pub struct Settings {
     pub exposed: Vec<u16>,
     /// Where it may connect to.
     pub destinations: Vec<Destination>,
+    /// The virtual network in which it has an address.
+    pub network: Option<Name>,
     /// Of the node.
     pub ports: Vec<u16>,
     /// The node speaks HTTP at its ports, and runs the program for each request.
@@ -92,6 +94,7 @@ impl Settings {
             image: image.into(),
             digest: Digest::default(),
             pod: None,
+            network: None,
             tenant: Tenant::KERNEL,
             project: None,
             beside: None,
@@ -171,6 +174,7 @@ impl Settings {
             name,
             arguments,
             beside: Some(self.owner().clone()),
+            network: None,
             project: None,
             ports: Vec::new(),
             inner_ports: Vec::new(),

@@ -27,7 +27,10 @@ impl Container {
 
     fn needs(&self) -> CapabilitySet {
         let mut needs = CapabilitySet::NONE;
-        if self.settings.listeners().next().is_some() || !self.settings.destinations.is_empty() {
+        if self.settings.listeners().next().is_some()
+            || !self.settings.destinations.is_empty()
+            || self.settings.network.is_some()
+        {
             needs = needs.with(Capability::Net);
         }
         if !self.volumes.is_empty() {

@@ -30,14 +30,15 @@ const FILE_BYTES: usize = 1 << 20;
 const CROWDED: Duration = Duration::from_millis(100);
 /// When it is tried again to find a core.
 const CORE_AGAIN: Duration = Duration::from_millis(1);
-/// How long a connection may wait for its first byte.
-const PATIENCE: Duration = Duration::from_secs(60);
 
 impl Containers {
-    /// Does a container wait for its program, and nobody brings one? The key and the compiler come first.
+    /// Does a container wait for its program, and nobody brings one? Key, compiler and saved networks come first.
     fn is_loader_wanted(&self, around: &Around) -> bool {
         let is_wanted = self.loader.is_none() && self.all.iter().any(|it| it.lacks_program());
-        is_wanted && !self.secrets.key.is_pending() && around.get::<Compiler>().is_settled()
+        is_wanted
+            && around.machine.are_devices_started()
+            && !self.secrets.key.is_pending()
+            && around.get::<Compiler>().is_settled()
     }
 
     /// Brings the programs that containers wait for, one after the other.
@@ -138,19 +139,7 @@ impl Containers {
             return Err("the node is short of memory; see mem".into());
         }
         let instance = instance(around, container, &program, &self.secrets)?;
-        if container.has_ports {
-            return Ok(instance);
-        }
-        let network = around.get_mut::<Network>();
-        for (index, port) in settings.ports.iter().enumerate() {
-            if let Err(reason) = network.open_service(&mut self.ports, *port, PATIENCE) {
-                for port in &settings.ports[..index] {
-                    network.close_service(&mut self.ports, *port);
-                }
-                return Err(format!("port {port}: {reason}"));
-            }
-        }
-        container.has_ports = true;
+        container.open_ports(around.now(), around.get_mut(), &mut self.ports)?;
         Ok(instance)
     }
 
@@ -185,6 +174,8 @@ impl Containers {
         let now = around.now();
         let (all, ports, volumes) = (&mut self.all, &self.ports, &mut self.volumes);
         around.with(|network: &mut Network, around| {
+            all.iter_mut()
+                .for_each(|it| it.accept_neighbours(now, network));
             let handlers = &mut *around.handlers;
             network.with_open_streams(now, ports, |streams| {
                 for container in all {
@@ -306,12 +297,7 @@ impl Containers {
             if !container.state.is_alive() {
                 self.memory.is_changed = true;
                 container.reserved_bytes = 0;
-                let network = around.get_mut::<Network>();
-                if core::mem::take(&mut container.has_ports) {
-                    for port in &container.settings.ports {
-                        network.close_service(&mut self.ports, *port);
-                    }
-                }
+                container.close_ports(around.now(), around.get_mut(), &mut self.ports);
             }
             if container.is_discarded {
                 self.counters.refused += 1;

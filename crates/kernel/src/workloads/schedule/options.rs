@@ -182,6 +182,10 @@ impl Description {
                 "replicas cannot share a port of the node; use --expose PORT, which the mesh reaches",
             ),
             (
+                settings.network.is_some(),
+                "replicas have their addresses in the cluster's network; leave out --network",
+            ),
+            (
                 settings.pod.is_some(),
                 "pods cannot be scheduled; use containers run",
             ),

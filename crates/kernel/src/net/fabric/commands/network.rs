@@ -159,6 +159,7 @@ fn set_state(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Resul
         (switch.wanted, said) = match call.action.name {
             "suspend" => (NetworkState::Suspended, format!("suspended network {name}")),
             "resume" => (NetworkState::Active, format!("resumed network {name}")),
+            _ if switch.has_containers() => return Err("containers use it; stop them first".into()),
             // The rule would apply to the next network that gets the interface's number.
             _ if switch
                 .gateway

@@ -1,7 +1,8 @@
 //! What `network` shows.
 
 use super::fabric;
-use crate::base::report::Report;
+use crate::base::report::{Report, Value};
+use crate::base::time::Instant;
 use crate::net::fabric::headers::Mac;
 use crate::net::fabric::port::SwitchPort;
 use crate::net::fabric::switch::{Switch, uplink_of};
@@ -224,7 +225,7 @@ pub fn leases(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), 
         for (address, it) in all.filter(|(_, it)| it.is_bound) {
             table.row(cells! {
                 &*switch.name, format_args!("{address}"), format_args!("{}", it.hardware), &*it.name,
-                it.expires.since(around.now())
+                if it.expires == Instant::FAR_FUTURE { Value::Text("never") } else { it.expires.since(around.now()).into() }
             });
         }
     }

@@ -1,0 +1,110 @@
+//! Gives containers an address and a name in a network.
+//!
+//! They use sockets of the node and send no frames, so their addresses are further ones of the gateway's interface.
+
+use super::names::DOMAIN;
+use super::setup::{NO_NETWORK, refuse_if};
+use super::switch::{Gateway, NetworkState, Switch};
+use crate::base::tenant::Tenant;
+use crate::base::time::{Duration, Instant};
+use crate::net::network::Network;
+use crate::net::packet::Endpoint;
+use crate::net::packet::protocol::TCP;
+use crate::net::stream::ServicePorts;
+use alloc::vec::Vec;
+use core::net::{IpAddr, Ipv4Addr};
+
+/// An address outlasts its container, so that its last bytes are still sent.
+const LINGER: Duration = Duration::from_secs(10);
+
+/// A container's place in a network, which cannot be deleted meanwhile.
+pub struct NetworkSeat {
+    network: usize,
+    pub address: Ipv4Addr,
+    pub listeners: ServicePorts,
+    pub ports: Vec<u16>,
+}
+
+impl Network {
+    pub fn join(
+        &mut self,
+        now: Instant,
+        (network, name): (&str, &str),
+        ports: &[u16],
+        patience: Duration,
+    ) -> Result<NetworkSeat, &'static str> {
+        const NO_POOL: &str = "it gives out no addresses; create one with --nat or --subnet";
+        let fabric = self.fabric.as_deref_mut().ok_or(NO_NETWORK)?;
+        let network = fabric.find(network)?;
+        let switch = &mut fabric.switches[network];
+        refuse_if([(
+            switch.wanted == NetworkState::Deactivating,
+            "it is being deleted",
+        )])?;
+        let gateway = switch.gateway.as_mut().ok_or(NO_POOL)?;
+        let interface = self
+            .stack
+            .interfaces
+            .get_mut(gateway.interface)
+            .ok_or(NO_POOL)?;
+        let address = gateway.leases.as_mut().ok_or(NO_POOL)?.reserve(now, name);
+        let address = address.ok_or("all its addresses are in use; see network leases")?;
+        interface.floating.retain(|it| *it != address);
+        interface.floating.push(address.into());
+        (fabric.is_changed, fabric.has_leased) = (true, true);
+        let mut seat = NetworkSeat {
+            network,
+            address,
+            listeners: ServicePorts::at(address.into()),
+            ports: Vec::new(),
+        };
+        for port in ports {
+            if let Err(why) = self.open_service(&mut seat.listeners, *port, patience) {
+                seat.listeners.unlisten(&mut self.tcp, *port);
+                self.leave(now, seat);
+                return Err(why);
+            }
+            seat.ports.push(*port);
+        }
+        Ok(seat)
+    }
+
+    pub fn leave(&mut self, now: Instant, mut seat: NetworkSeat) {
+        for port in seat.ports {
+            seat.listeners.unlisten(&mut self.tcp, port);
+            self.stack.firewall.withdraw(Tenant::KERNEL, TCP, port);
+        }
+        let gateway = self
+            .fabric_mut()
+            .and_then(|it| it.switches[seat.network].gateway.as_mut());
+        if let Some(lease) = gateway.and_then(|it| it.leases.as_mut()?.all.get_mut(&seat.address)) {
+            lease.name.clear();
+            lease.expires = now + LINGER;
+        }
+    }
+
+    fn switch_of(&self, seat: &NetworkSeat) -> Option<(&Switch, &Gateway)> {
+        let switch = &self.fabric()?.switches[seat.network];
+        Some((switch, switch.gateway.as_ref()?))
+    }
+
+    /// The address of `HOST` or `HOST.NETWORK.internal` in that network.
+    pub fn find_neighbour(&self, seat: &NetworkSeat, name: &str) -> Option<IpAddr> {
+        let (switch, gateway) = self.switch_of(seat)?;
+        let host = name.strip_suffix(&alloc::format!(".{}.{DOMAIN}", switch.name));
+        let host = Some(host.unwrap_or(name)).filter(|it| !it.is_empty())?;
+        gateway.leases.as_ref()?.find(host).map(IpAddr::from)
+    }
+
+    /// Is it a host of that network, or a port of a container there? The node's services, which listen at all of its
+    /// addresses, are neither.
+    pub fn is_neighbour(&self, seat: &NetworkSeat, to: Endpoint) -> bool {
+        let is_inside = self
+            .switch_of(seat)
+            .is_some_and(|(switch, it)| switch.is_running() && it.subnet.contains(to.address));
+        let mut listeners = self.tcp.listeners();
+        is_inside
+            && (!self.is_own(to.address)
+                || listeners.any(|it| (it.address, it.port) == (Some(to.address), to.port)))
+    }
+}
