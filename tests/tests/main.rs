@@ -9,6 +9,7 @@ mod core_suite;
 mod crowd;
 mod devices;
 mod dhcp;
+mod diststore;
 mod docs;
 mod failure;
 mod files;

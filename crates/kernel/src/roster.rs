@@ -19,6 +19,7 @@ pub static ROSTER: &[Entry] = &[
     cluster::database::ENTRY,
     cluster::notary::ENTRY,
     cluster::overlays::ENTRY,
+    cluster::diststore::ENTRY,
     certificates::ENTRY,
     schedule::ENTRY,
     mesh::balancer::ENTRY,

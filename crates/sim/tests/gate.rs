@@ -171,6 +171,7 @@ fn every_look_succeeds_for_who_holds_nothing() {
         "schedule why",
         "audit notary",
         "bft",
+        "diststore",
         "vm stats",
     ];
     for (command, action) in actions().filter(|(_, action)| action.access.needs().is_empty()) {

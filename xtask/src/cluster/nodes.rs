@@ -99,7 +99,7 @@ impl Plan {
 fn make(image: &Path) -> anyhow::Result<()> {
     let mut options = File::options();
     let file = options.create(true).truncate(false).write(true).open(image);
-    let result = file.and_then(|file| file.set_len(DISK_BYTES));
+    let result = file.and_then(|file| file.set_len(DISK_BYTES.max(file.metadata()?.len())));
     result.with_context(|| format!("cannot create {}", image.display()))
 }
 

@@ -347,7 +347,27 @@ pub static NEEDS: &[Need] = &[
         remedy: |system| system.packages(&["wrk"]),
     },
     program! { "wasm-opt" from "binaryen", Tests: "prepares programs for live migration" },
-    program! { "fio" from "fio", Benchmarks: "reads and writes the Linux guest's disk" },
+    Need {
+        name: "fio",
+        purposes: &[Purpose::Tests, Purpose::Benchmarks],
+        serves: "reads and writes the Linux guest's disk",
+        probe: || version("fio", "--version", "fio-"),
+        remedy: |system| system.packages(&["fio"]),
+    },
+    program! { "s3cmd" from "s3cmd", Tests: "is a client of distributed storage" },
+    Need {
+        name: "boto3",
+        purposes: &[Purpose::Tests],
+        serves: "is a client of distributed storage",
+        probe: || {
+            version(
+                "/usr/bin/python3",
+                "-cimport boto3; print('boto3', boto3.__version__)",
+                "boto3 ",
+            )
+        },
+        remedy: |system| system.packages(&["python3-boto3"]),
+    },
     Need {
         name: "etcd",
         purposes: &[Purpose::Benchmarks],

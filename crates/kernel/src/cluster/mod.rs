@@ -4,6 +4,7 @@ pub mod bft;
 pub mod bulk;
 mod commands;
 pub mod database;
+pub mod diststore;
 mod echo;
 mod guest;
 mod messenger;

@@ -3,7 +3,7 @@
 use super::Database;
 use crate::base::report::Report;
 use crate::base::time::Duration;
-use crate::cluster::store::state::SCHEDULE;
+use crate::cluster::store::state::{DISTSTORE, SCHEDULE};
 use crate::storage::Storage;
 use crate::subsystem::*;
 use alloc::string::String;
@@ -70,6 +70,9 @@ fn word<'a>(call: &Call<'a>, index: usize) -> &'a [u8] {
 fn run(words: &[&[u8]]) -> Result<Then, Failure> {
     if words.iter().any(|word| SCHEDULE.contains(word)) {
         return Err("that key belongs to the scheduler; see help schedule".into());
+    }
+    if words.contains(&DISTSTORE) {
+        return Err("that key belongs to distributed storage; see help diststore".into());
     }
     let request = request(words);
     Ok(Then::wait(PATIENCE, async move |mut cx| {

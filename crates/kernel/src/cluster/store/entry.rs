@@ -18,7 +18,7 @@ use core::fmt;
 
 /// Raise it when a command is added or does something else than before, and say so there (`Command::since`): a node that
 /// does not know the version stops there, instead of deriving another state than the others.
-const VERSION: u8 = 3;
+const VERSION: u8 = 4;
 /// Of entries with nothing newer, so that older nodes can go on.
 const FIRST_VERSION: u8 = 1;
 pub(super) const HEADER_BYTES: usize = 28;

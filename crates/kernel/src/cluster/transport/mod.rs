@@ -96,10 +96,11 @@ pub enum Channel {
     Images,
     Bulk,
     Overlays,
+    Diststore,
 }
 
 impl Channel {
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 9] = [
         Self::Echo,
         Self::Raft,
         Self::Store,
@@ -108,6 +109,7 @@ impl Channel {
         Self::Images,
         Self::Bulk,
         Self::Overlays,
+        Self::Diststore,
     ];
 
     fn of(number: u8) -> Option<Self> {

@@ -33,7 +33,7 @@ impl DateLine {
 }
 
 /// `Sun, 06 Nov 1994 08:49:37 GMT`
-struct HttpDate(WallTime);
+pub struct HttpDate(pub WallTime);
 
 impl fmt::Display for HttpDate {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

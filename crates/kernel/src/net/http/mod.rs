@@ -22,7 +22,7 @@ pub mod websocket;
 pub use chunked::{BadChunk, Chunked};
 pub use client::{Fetch, FetchAround, FetchError, Fetched, Host, Posted, Url};
 pub use connection::IDLE_TIME;
-pub use date::DateLine;
+pub use date::{DateLine, HttpDate};
 pub use escapes::unescape;
 pub use head::{BAD_CHUNK, Problem, find_end, parse_head};
 pub use request::{Framing, Method, Request, RequestHead};

@@ -8,8 +8,8 @@ use crate::base::tenant::Tenant;
 use crate::base::unit::Unit;
 use crate::storage::Storage;
 use crate::storage::volumes::{
-    BLOCK_BYTES, Change, Kind, Limits, MemberState, Mode, Name, Progress, VolumeError, Volumes,
-    Wish, errands, is_name,
+    BLOCK_BYTES, Change, DistributedChange, Kind, Limits, MemberState, Mode, Name, Progress,
+    VolumeError, Volumes, Wish, errands, is_name,
 };
 use crate::subsystem::*;
 use alloc::boxed::Box;
@@ -151,6 +151,17 @@ fn volumes(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Fai
             none_or(volume.limits.bytes_per_s)
         });
     });
+    for volume in volumes.distributed.volumes.iter().flatten() {
+        let state = if volume.is_attached {
+            "available"
+        } else {
+            "remote"
+        };
+        table.row(cells! {
+            volume.name.as_str(), "distributed", state, volume.blocks * BLOCK_BYTES as u64,
+            None::<u64>, None::<u64>, "none", "", "none", "none"
+        });
+    }
     let columns = columns![
         name reads read_bytes writes written_bytes flushes discards throttled failed
         damaged repaired
@@ -183,15 +194,18 @@ fn snapshots(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), F
     Ok(())
 }
 
-fn create(call: &Call<'_>, _: &mut Around, _: &mut Report) -> Result<Then, Failure> {
+fn create(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
     let kind = match call.text(1) {
         Some("object") => Kind::Object,
         Some("file") => Kind::File,
-        Some("distributed") => return Err(VolumeError::NeedsCluster.into()),
         _ => Kind::Block,
     };
     let word = call.text(2).unwrap_or_default();
     let bytes = bytes(word).ok_or_else(|| not_a_size(word))?;
+    if call.text(1) == Some("distributed") {
+        around.get::<Storage>().volumes.check_new(&name(call, 0)?)?;
+        return change_distributed(around, name(call, 0)?, Some(bytes));
+    }
     make(Change::Create {
         name: name(call, 0)?,
         kind,
@@ -234,7 +248,15 @@ fn clone(call: &Call<'_>, _: &mut Around, _: &mut Report) -> Result<Then, Failur
     })
 }
 
-fn delete(call: &Call<'_>, _: &mut Around, _: &mut Report) -> Result<Then, Failure> {
+fn delete(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
+    if around
+        .get::<Storage>()
+        .volumes
+        .distributed_named(&name(call, 0)?)
+        .is_some()
+    {
+        return change_distributed(around, name(call, 0)?, None);
+    }
     make(Change::Delete {
         name: name(call, 0)?,
     })
@@ -254,6 +276,32 @@ fn qos(call: &Call<'_>, _: &mut Around, _: &mut Report) -> Result<Then, Failure>
 
 fn scrub(_: &Call<'_>, _: &mut Around, _: &mut Report) -> Result<Then, Failure> {
     ask(Wish::Scrub)
+}
+
+fn change_distributed(
+    around: &mut Around,
+    name: Name,
+    bytes: Option<u64>,
+) -> Result<Then, Failure> {
+    let (distributed, (reply, answer)) = (
+        &mut around.get_mut::<Storage>().volumes.distributed,
+        question(),
+    );
+    distributed
+        .volumes
+        .as_ref()
+        .ok_or(VolumeError::NeedsCluster)?;
+    distributed.changes.push(DistributedChange {
+        name: name.clone(),
+        bytes,
+        reply,
+    });
+    Ok(Then::wait(errands::LIMIT, async move |mut cx| {
+        answer.await??;
+        let done = bytes.map_or("deleted", |_| "created");
+        cx.say(format_args!("{done} distributed volume {name}"));
+        Ok(())
+    }))
 }
 
 fn make(change: Change) -> Result<Then, Failure> {

@@ -269,18 +269,22 @@ impl Volumes {
         }
     }
 
-    pub(super) fn check_new(&self, name: &Name) -> Result<(), VolumeError> {
+    pub fn check_new(&self, name: &Name) -> Result<(), VolumeError> {
         if !is_name(name) {
             return Err(VolumeError::BadName);
         }
-        match self.table.is_taken(name) {
+        match self.table.is_taken(name) || self.distributed.named(name).is_some() {
             true => Err(VolumeError::Taken { name: name.clone() }),
             false => Ok(()),
         }
     }
 
     fn check_event(&self, name: &Name, event: Event) -> Result<(), VolumeError> {
-        let live = self.live_named(name).ok_or(VolumeError::NoVolume)?;
+        let missing = self
+            .distributed
+            .named(name)
+            .map_or(VolumeError::NoVolume, |_| VolumeError::NotLocal);
+        let live = self.live_named(name).ok_or(missing)?;
         let has_tenant = live.tenant.is_some();
         if live.state.after(event, has_tenant).is_some() {
             return Ok(());

@@ -56,6 +56,9 @@ pub enum VolumeError {
         kind: &'static str,
     },
     NeedsCluster,
+    NotLocal,
+    /// Why the cluster has not served it.
+    Distributed(&'static str),
     Damaged {
         place: Damage,
     },
@@ -169,8 +172,10 @@ impl fmt::Display for VolumeError {
             }
             Self::NotOfKind { name, kind } => write!(f, "{name} is not of type {kind}"),
             Self::NeedsCluster => f.write_str(
-                "distributed volumes need a cluster; create a block volume",
+                "distributed storage is not running; see diststore start",
             ),
+            Self::NotLocal => f.write_str("that is not possible with a distributed volume"),
+            Self::Distributed(why) => f.write_str(why),
             Self::Damaged { place } => place.fmt(f),
             Self::Io(error) => error.fmt(f),
             Self::NoObject => f.write_str("no such key; see storage list"),

@@ -14,6 +14,7 @@ mod changes;
 mod commit;
 mod counts;
 mod directory;
+mod distributed;
 mod errand_reports;
 pub mod errands;
 mod error;
@@ -47,6 +48,7 @@ mod view;
 mod walk;
 
 pub use changes::{Change, ChangeId};
+pub use distributed::{Distributed, DistributedChange, DistributedVolume};
 pub use errands::Wish;
 pub use error::{Damage, Failure, VolumeError, What};
 pub use journal::{Journal, JournalError, Lsn};
@@ -88,6 +90,7 @@ pub const COMMIT_AFTER: Duration = Duration::from_secs(1);
 const TURNS_MAX: usize = 16;
 
 pub struct Volumes {
+    pub distributed: Distributed,
     phase: Phase,
     table: Table,
     members: Members,
@@ -137,6 +140,7 @@ impl Volumes {
         let mut live = Vec::with_capacity(VOLUMES_MAX);
         live.resize_with(VOLUMES_MAX, || None);
         Self {
+            distributed: Distributed::default(),
             phase: Phase::Unmounted,
             table: Table::new(),
             members: Members::new(),
@@ -205,6 +209,7 @@ impl Volumes {
             has_moved = true;
             match done.request.asker {
                 Asker::Objects => self.on_object_io(done),
+                Asker::Replica => self.distributed.replica_done.push(done),
                 _ => self.on_errand_io(done),
             }
         }
@@ -333,13 +338,19 @@ impl Volumes {
 
     /// How large a volume is.
     pub fn blocks_of(&self, volume: VolumeId) -> Option<u64> {
-        self.live_of(volume).map(|live| live.blocks)
+        let local = self.live_of(volume).map(|live| live.blocks);
+        local.or_else(|| Some(self.distributed.get(volume)?.blocks))
     }
 
     pub fn volume_named(&self, name: &str) -> Result<VolumeId, VolumeError> {
         self.readiness()?;
-        let (slot, row) = self.table.volume_named(name).ok_or(VolumeError::NoVolume)?;
-        Ok(VolumeId { slot, id: row.id })
+        let local = self
+            .table
+            .volume_named(name)
+            .map(|(slot, row)| (slot, row.id));
+        let found = local.or_else(|| Some((distributed::SLOT, self.distributed_named(name)?.id)));
+        let (slot, id) = found.ok_or(VolumeError::NoVolume)?;
+        Ok(VolumeId { slot, id })
     }
 }
 

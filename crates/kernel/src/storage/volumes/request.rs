@@ -23,6 +23,8 @@ pub enum Asker {
     Tenant(Tenant),
     /// Another machine of the kernel.
     Kernel,
+    /// Distributed storage, for the replicas on this node.
+    Replica,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

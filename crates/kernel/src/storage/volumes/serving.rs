@@ -36,6 +36,10 @@ impl Volumes {
             return Err((error, request));
         }
         let slot = request.volume.slot;
+        if slot == super::distributed::SLOT {
+            self.distributed.requests.push(request);
+            return Ok(());
+        }
         if let Err(request) = self.requests.add(self.now, request) {
             return Err((VolumeError::Busy, request));
         }
@@ -52,7 +56,8 @@ impl Volumes {
 
     /// The next request that has ended.
     pub fn next_done(&mut self) -> Option<VolumeDone> {
-        self.requests.done.pop()
+        let local = self.requests.done.pop();
+        local.or_else(|| self.distributed.done.pop_front())
     }
 
     pub(super) fn live_of(&self, volume: VolumeId) -> Option<&Live> {
@@ -61,6 +66,9 @@ impl Volumes {
     }
 
     fn check_request(&self, request: &VolumeRequest) -> Result<(), VolumeError> {
+        if request.volume.slot == super::distributed::SLOT {
+            return self.distributed.check(request);
+        }
         self.readiness()?;
         let live = self.live_of(request.volume).ok_or(VolumeError::NoVolume)?;
         let name = || live.name.clone();
@@ -199,7 +207,10 @@ impl Volumes {
             live.pending -= 1;
             count(live, &request, &result, took);
         }
-        let is_own = matches!(request.asker, Asker::Objects | Asker::Person);
+        let is_own = matches!(
+            request.asker,
+            Asker::Objects | Asker::Person | Asker::Replica
+        );
         let done = VolumeDone { request, result };
         let is_kept = match is_own {
             true => self.requests.own_done.push(done).is_ok(),

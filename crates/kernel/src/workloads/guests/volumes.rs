@@ -182,6 +182,12 @@ impl Desk {
 /// The volume of that name, and how many blocks it has.
 pub fn find(around: &Around, name: &str) -> Result<(VolumeId, u64), Failure> {
     let volumes = &around.get::<Storage>().volumes;
+    if volumes
+        .distributed_named(name)
+        .is_some_and(|it| !it.is_attached)
+    {
+        return Err("the volume is attached to another node; see diststore attach".into());
+    }
     let found = volumes
         .volume_named(name)
         .ok()

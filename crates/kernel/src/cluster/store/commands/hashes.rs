@@ -8,7 +8,7 @@ use crate::cluster::store::number::{float, integer};
 use crate::cluster::store::refusal::Refusal;
 use crate::cluster::store::resp::Reply;
 use crate::cluster::store::state::value::Hash;
-use crate::cluster::store::state::{Reading, Writing};
+use crate::cluster::store::state::{DISTSTORE, Reading, Writing};
 
 pub const ROWS: &[Command] = &[
     grow("hset", -4, KEY, |to, words, reply| {
@@ -35,7 +35,44 @@ pub const ROWS: &[Command] = &[
     grow("hincrbyfloat", 4, KEY, add_float),
     read("hrandfield", -2, KEY, random).visits(),
     read("hscan", -3, KEY, scan),
+    write("rayos.hswap", -3, KEY, swap)
+        .since(4)
+        .note("changes the catalog of distributed storage; not for clients"),
 ];
+
+/// The key, a number of conditions, then fields with values: first those that must be there, then those to set. An empty
+/// value is an absent field. A full store refuses only more fields, so that failed nodes can still be replaced.
+fn swap(to: &mut Writing<'_>, words: Arguments<'_>, reply: &mut Reply<'_>) -> Result<(), Refusal> {
+    let count = usize::try_from(integer(words.at(2))?)
+        .ok()
+        .filter(|_| words.at(1) == DISTSTORE)
+        .ok_or(Refusal::Syntax)?;
+    let pairs = || words.after(3).zip(words.after(4)).step_by(2);
+    let hash = to.get::<Hash>(DISTSTORE)?;
+    let old = |field| hash.and_then(|it| it.get(field)).map_or(&[][..], |it| it);
+    let holds = pairs()
+        .take(count)
+        .all(|(field, value)| old(field) == value);
+    let added = pairs()
+        .skip(count)
+        .map(|(field, value)| i64::from(old(field).is_empty()) - i64::from(value.is_empty()));
+    if added.sum::<i64>() > 0 {
+        to.check_room(0)?;
+    }
+    if holds {
+        to.change(DISTSTORE, |hash: &mut Hash| {
+            for (field, value) in pairs().skip(count) {
+                match value {
+                    [] => hash.remove(field),
+                    _ => hash.insert(field, value.into()),
+                };
+            }
+            Ok(())
+        })?;
+    }
+    reply.truth(holds);
+    Ok(())
+}
 
 fn set(to: &mut Writing<'_>, words: Arguments<'_>, name: &'static str) -> Result<usize, Refusal> {
     if !words.len().is_multiple_of(2) {

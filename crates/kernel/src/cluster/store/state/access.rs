@@ -16,6 +16,9 @@ pub const SCHEDULE: [&[u8]; 3] = [
     b"rayos:schedule:reports",
 ];
 
+/// The catalog of distributed storage. It is as private, and outlives a restore: the disks do not go back in time.
+pub const DISTSTORE: &[u8] = b"rayos:diststore";
+
 /// The database of the client, at the time of the command.
 pub struct Reading<'a> {
     pub keys: &'a Keyspace,
@@ -126,7 +129,7 @@ impl Writing<'_> {
 
 /// Deletes what clients have stored.
 fn clear(keys: &mut Keyspace) {
-    let own = SCHEDULE.into_iter().chain([SERVICES]);
+    let own = SCHEDULE.into_iter().chain([SERVICES, DISTSTORE]);
     let kept: Vec<_> = own
         .filter_map(|key| Some((key, keys.remove(key)?)))
         .collect();

@@ -4,7 +4,7 @@
 
 use super::restore::{Restore, RestoreError};
 use super::value::Value;
-use super::{State, Writing};
+use super::{DISTSTORE, State, Writing};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
@@ -68,7 +68,12 @@ impl Writing<'_> {
         let restored = restore.finish()?;
         let databases = self.state.databases.iter_mut();
         for (database, restored) in databases.zip(restored.databases) {
+            let catalog = database.remove(DISTSTORE);
             database.replace(restored);
+            database.remove(DISTSTORE);
+            if let Some(item) = catalog {
+                database.put(DISTSTORE, item.value, item.expires);
+            }
         }
         self.wake_all();
         Ok(self.state.databases.iter().map(super::Keyspace::len).sum())

@@ -14,7 +14,7 @@ pub mod sorted;
 pub mod table;
 pub mod value;
 
-pub use access::{Reading, SCHEDULE, SERVICES, Writing};
+pub use access::{DISTSTORE, Reading, SCHEDULE, SERVICES, Writing};
 pub use keyspace::Keyspace;
 pub use restore::{Restore, RestoreError};
 

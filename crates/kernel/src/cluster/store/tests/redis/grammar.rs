@@ -120,10 +120,11 @@ const FORMS: &[(&str, &str)] = &[
 ];
 
 /// Commands on data that are not compared.
-const OTHERS: [(&str, &str); 4] = [
+const OTHERS: [(&str, &str); 5] = [
     ("randomkey", "answers by chance"),
     ("object", "tells how Redis stores a value"),
     ("memory", "tells how much that takes"),
+    ("rayos.hswap", "Redis does not have it"),
     ("rayos.restore", "is not a command of Redis"),
 ];
 

@@ -1,0 +1,261 @@
+//! The catalog: one hash of the replicated store, changed by compare-and-swap.
+//!
+//! ```text
+//! map                      the map
+//! next                     the first free chunk of the arena
+//! k/NAME                   the secret of an access key
+//! b/BUCKET, t/BUCKET       when it was created; a number that changes with every new object
+//! o/BUCKET/KEY             an object
+//! u/BUCKET/ID/KEY          a multipart upload
+//! p/NUMBER/u/BUCKET/...    one of its parts
+//! w/NODE/ID                data that a node is writing
+//! ```
+//!
+//! Invariant: an extent is allocated together with the record that names it, so what no record names is garbage.
+
+use super::chunk::CHUNK_BYTES;
+use super::error::{Outcome, StoreError};
+use super::map::{Arena, Extent, Map};
+use super::node::{Node, PATIENCE};
+pub use crate::cluster::store::state::value::Hash as Catalog;
+use crate::subsystem::question;
+use alloc::boxed::Box;
+use alloc::rc::Rc;
+use alloc::string::String;
+use alloc::vec;
+use alloc::vec::Vec;
+use core::ops::Range;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+pub const MAP: &str = "map";
+const NEXT: &str = "next";
+/// The first byte of every record and message.
+const FORMAT: u8 = 1;
+
+/// An empty value is an absent field. Without writes, it only brings this node's catalog up to date.
+#[derive(Clone, Default)]
+pub struct Swap {
+    pub expected: Vec<(String, Vec<u8>)>,
+    pub writes: Vec<(String, Vec<u8>)>,
+}
+
+/// A change that takes effect only if all that it has read is still the same.
+pub struct Edit<'a> {
+    pub catalog: &'a Catalog,
+    swap: Swap,
+}
+
+pub fn encode(value: &impl Serialize) -> Vec<u8> {
+    // Writing to a vector does not fail.
+    postcard::to_extend(value, vec![FORMAT]).unwrap_or_default()
+}
+
+/// The value, and what follows it.
+pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Outcome<(T, &[u8])> {
+    let value = bytes
+        .strip_prefix(&[FORMAT])
+        .and_then(|it| postcard::take_from_bytes(it).ok());
+    value.ok_or(StoreError::OtherVersion)
+}
+
+/// A record, or its first fields.
+pub fn get<T: DeserializeOwned>(catalog: &Catalog, field: &str) -> Outcome<Option<T>> {
+    catalog
+        .get(field.as_bytes())
+        .map(|it| Ok(decode(it)?.0))
+        .transpose()
+}
+
+/// The records with a prefix, by the rest of their names, in no order.
+pub fn under<'a>(catalog: &'a Catalog, prefix: &str) -> impl Iterator<Item = (&'a str, &'a [u8])> {
+    catalog.iter().filter_map(|(field, value)| {
+        Some((
+            str::from_utf8(field.strip_prefix(prefix.as_bytes())?).ok()?,
+            &**value,
+        ))
+    })
+}
+
+/// Which chunks are in use; both lists are in order, and neither has the rest of the arena.
+pub struct Space {
+    pub used: Vec<Range<u64>>,
+    pub free: Vec<Range<u64>>,
+    pub arena: Arena,
+}
+
+impl Space {
+    pub fn of(catalog: &Catalog) -> Outcome<Self> {
+        let map: Map = get(catalog, MAP)?.ok_or(StoreError::NoCatalog)?;
+        let rest = get(catalog, NEXT)?.unwrap_or(0)..map.arena.end;
+        let mut ranges: Vec<_> = map.volumes.values().map(|it| it.extent.chunks()).collect();
+        for (field, value) in catalog.iter() {
+            if matches!(field, [b'o' | b'p' | b'w', b'/', ..]) {
+                ranges.extend(decode::<Vec<Extent>>(value)?.0.iter().map(Extent::chunks));
+            }
+        }
+        ranges.push(rest.clone());
+        ranges.retain(|it| !it.is_empty());
+        ranges.sort_unstable_by_key(|it| it.start);
+        let (mut space, mut end) = (
+            Self {
+                used: Vec::new(),
+                free: Vec::new(),
+                arena: map.arena,
+            },
+            0,
+        );
+        for range in ranges {
+            space
+                .free
+                .extend((end < range.start).then_some(end..range.start));
+            end = range.end;
+            match space.used.last_mut() {
+                _ if range == rest => {}
+                Some(last) if last.end >= range.start => last.end = end,
+                _ => space.used.push(range),
+            }
+        }
+        space
+            .free
+            .extend((end < map.chunks).then_some(end..map.chunks));
+        Ok(space)
+    }
+}
+
+impl Edit<'_> {
+    pub fn depend_on(&mut self, field: &str) -> bool {
+        let value = self.catalog.get(field.as_bytes());
+        self.swap.expected.push((
+            field.into(),
+            value.map(|it| it.to_vec()).unwrap_or_default(),
+        ));
+        value.is_some()
+    }
+
+    pub fn require(&mut self, field: &str, missing: StoreError) -> Outcome<()> {
+        self.depend_on(field).then_some(()).ok_or(missing)
+    }
+
+    pub fn get<T: DeserializeOwned>(&mut self, field: &str) -> Outcome<Option<T>> {
+        self.depend_on(field);
+        get(self.catalog, field)
+    }
+
+    pub fn set(&mut self, field: &str, value: &impl Serialize) {
+        self.swap.writes.push((field.into(), encode(value)));
+    }
+
+    pub fn remove(&mut self, field: &str) {
+        self.swap.writes.push((field.into(), Vec::new()));
+    }
+
+    /// `change` sees the next epoch, which is used up only if it changes something.
+    pub fn change_map(
+        &mut self,
+        change: &mut dyn FnMut(&mut Self, &mut Map) -> Outcome<()>,
+    ) -> Outcome<()> {
+        let mut map: Map = get(self.catalog, MAP)?.ok_or(StoreError::NoCatalog)?;
+        map.epoch += 1;
+        let before = map.clone();
+        change(self, &mut map)?;
+        if map != before {
+            self.depend_on(MAP);
+            self.set(MAP, &map);
+        }
+        Ok(())
+    }
+
+    /// When the arena is used up, the largest free range becomes the next one.
+    pub fn allocate(&mut self, map: &mut Map, bytes: u64) -> Outcome<Extent> {
+        let (mut first, count) = (
+            self.get(NEXT)?.unwrap_or(0),
+            bytes.div_ceil(CHUNK_BYTES as u64),
+        );
+        if first + count > map.arena.end {
+            let largest = Space::of(self.catalog)?
+                .free
+                .into_iter()
+                .max_by_key(|it| it.end - it.start);
+            let free = largest
+                .filter(|it| it.start + count <= it.end)
+                .ok_or(StoreError::Full)?;
+            (first, map.arena) = (
+                free.start,
+                Arena {
+                    end: free.end,
+                    epoch: map.epoch,
+                },
+            );
+        }
+        // With the epoch, the value never repeats.
+        self.set(NEXT, &(first + count, map.arena.epoch));
+        Ok(Extent {
+            first,
+            bytes,
+            epoch: map.arena.epoch,
+        })
+    }
+}
+
+type Editor = dyn Fn(&mut Edit<'_>) -> Outcome<()>;
+
+impl Node {
+    /// Reads this node's catalog, which has all changes that were made through this node.
+    pub async fn look_up<T: 'static>(
+        &self,
+        read: impl FnOnce(&Catalog) -> Outcome<T> + 'static,
+    ) -> Outcome<T> {
+        let (reply, answer) = question();
+        self.state()
+            .lookups
+            .push(Box::new(|catalog| reply.send(read(catalog))));
+        self.outcome(answer).await
+    }
+
+    /// Afterwards the catalog has the changes of all other nodes, too.
+    pub async fn refresh(&self) -> Outcome<()> {
+        self.swap(Swap::default()).await.map(drop)
+    }
+
+    async fn swap(&self, swap: Swap) -> Outcome<bool> {
+        let (reply, answer) = question();
+        self.state().swaps.push((swap, reply));
+        self.outcome(answer).await
+    }
+
+    /// After `NoCatalog`, the change may have been made.
+    pub async fn edit(
+        &self,
+        editor: impl Fn(&mut Edit<'_>) -> Outcome<()> + 'static,
+    ) -> Outcome<()> {
+        self.commit(Rc::new(editor)).await
+    }
+
+    async fn commit(&self, editor: Rc<Editor>) -> Outcome<()> {
+        let deadline = self.now() + PATIENCE;
+        while self.now() < deadline {
+            let editor = editor.clone();
+            let swap = self.look_up(move |catalog| {
+                let mut edit = Edit {
+                    catalog,
+                    swap: Swap::default(),
+                };
+                editor(&mut edit).map(|()| edit.swap)
+            });
+            let swap = swap.await?;
+            if swap.writes.is_empty() || self.swap(swap).await? {
+                return Ok(());
+            }
+        }
+        Err(StoreError::NoCatalog)
+    }
+
+    pub async fn edit_map(
+        &self,
+        change: impl Fn(&mut Map) -> Outcome<()> + 'static,
+    ) -> Outcome<()> {
+        self.edit(move |edit| edit.change_map(&mut |_, map| change(map)))
+            .await
+    }
+}

@@ -1,0 +1,69 @@
+//! Errors of distributed storage, with what the user can do.
+
+use core::fmt;
+
+pub type Outcome<T> = Result<T, StoreError>;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum StoreError {
+    NoCatalog,
+    CatalogFull,
+    OtherVersion,
+    NoQuorum,
+    Full,
+    Lost,
+    NoNode,
+    NoVolume,
+    NoBucket,
+    NoObject,
+    NoUpload,
+    NoAccessKey,
+    NotAttached,
+    NotEmpty,
+    Exists,
+    /// The object is not the one that the request is conditional on.
+    Changed,
+    BadName,
+    BadSize,
+    BadPart,
+    TooFewNodes,
+    TooManyVolumes,
+}
+
+impl StoreError {
+    pub const fn text(self) -> &'static str {
+        match self {
+            Self::NoCatalog => "the replicated store does not answer; see raft status",
+            Self::CatalogFull => "the replicated store is full; delete objects or keys",
+            Self::OtherVersion => {
+                "another version of RayOS has written the catalog; update this node"
+            }
+            Self::NoQuorum => "too few replicas answer; see diststore nodes",
+            Self::Full => "the distributed storage is full; see diststore nodes",
+            Self::Lost => "too few replicas have the data intact; see diststore status",
+            Self::NoNode => "no such node; see diststore nodes",
+            Self::NoVolume => "no such volume; see diststore volumes",
+            Self::NoBucket => "no such bucket",
+            Self::NoObject => "no such object",
+            Self::NoUpload => "no such upload",
+            Self::NoAccessKey => "no such access key; see diststore keys",
+            Self::NotAttached => "the volume is attached to another node; see diststore attach",
+            Self::NotEmpty => "the bucket is not empty",
+            Self::Exists => "already exists",
+            Self::Changed => "the object does not meet the condition",
+            Self::BadName => {
+                "invalid name; use 3 to 63 lower-case letters, digits, dots and dashes"
+            }
+            Self::BadSize => "invalid size; a distributed volume has 1 byte to 64 GiB",
+            Self::BadPart => "a part is missing, has another ETag, or is out of order",
+            Self::TooFewNodes => "too few nodes would be left for the replicas; add one first",
+            Self::TooManyVolumes => "there are too many distributed volumes; delete one first",
+        }
+    }
+}
+
+impl fmt::Display for StoreError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.text())
+    }
+}

@@ -1,0 +1,74 @@
+//! Checks that registers whose values are all different are linearizable.
+//!
+//! A write and the reads of its value must be neighbours in the order. So it is enough that no two such groups each
+//! have an operation before one of the other (Gibbons and Korach, 1997).
+
+use std::collections::BTreeMap;
+
+#[derive(Default)]
+pub struct History {
+    clock: u64,
+    /// By register and value: the earliest end and the latest start of its operations.
+    groups: BTreeMap<u64, BTreeMap<u64, (u64, u64)>>,
+    invented: Option<(u64, u64)>,
+    pub operations: u64,
+}
+
+impl History {
+    pub const fn now(&mut self) -> u64 {
+        self.clock += 1;
+        self.clock
+    }
+
+    /// A register is 0 at first.
+    fn register(&mut self, register: u64) -> &mut BTreeMap<u64, (u64, u64)> {
+        self.groups
+            .entry(register)
+            .or_insert_with(|| [(0, (0, 0))].into())
+    }
+
+    /// Its value is the time of its start. Unless it ends, it may take effect at any later time.
+    pub fn begin_write(&mut self, register: u64, value: u64) {
+        self.register(register).insert(value, (u64::MAX, value));
+    }
+
+    /// A write or a read of that value has ended.
+    pub fn record(&mut self, register: u64, value: u64, start: u64, end: u64) {
+        self.operations += 1;
+        match self.register(register).get_mut(&value) {
+            Some(group) => *group = (group.0.min(end), group.1.max(start)),
+            None => self.invented = Some((register, value)),
+        }
+    }
+
+    pub fn check(&self) -> Result<(), String> {
+        if let Some((register, value)) = self.invented {
+            return Err(format!("register {register}: nobody wrote {value}"));
+        }
+        for (register, groups) in &self.groups {
+            for (value, one) in groups {
+                if let Some(other) = groups
+                    .range(..value)
+                    .find(|(_, other)| one.0 < other.1 && other.0 < one.1)
+                {
+                    return Err(format!(
+                        "register {register}: no order for {other:?} and {:?}",
+                        (value, one)
+                    ));
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+#[test]
+fn an_old_value_may_be_read_only_until_the_new_one_was() {
+    for (start, is_allowed) in [(3, true), (5, false)] {
+        let mut history = History::default();
+        history.begin_write(7, 1);
+        history.record(7, 1, 2, 4);
+        history.record(7, 0, start, 6);
+        assert_eq!(history.check().is_ok(), is_allowed);
+    }
+}
