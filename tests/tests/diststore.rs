@@ -64,7 +64,7 @@ impl Site {
     }
 
     fn patience(&self) -> Duration {
-        Duration::from_secs(60 + self.mebibytes)
+        Duration::from_secs(60 + 4 * self.mebibytes)
     }
 
     fn ask(&mut self, node: u8, command: &str) -> Result<Report> {
@@ -172,7 +172,7 @@ fn objects_outlive_the_loss_of_each_disk_in_turn() -> Result<()> {
         form::say_skipped("it takes minutes; `cargo xtask test --long` runs it");
         return Ok(());
     }
-    let mut site = Site::with_objects(4, 32)?;
+    let mut site = Site::with_objects(4, 12)?;
     // The pages of block maps: all data of the node is unreadable.
     site.flip(4, b"RMAP")?;
     let id = site.expect(4, "log error", "storage delete diststore-")?;

@@ -16,7 +16,13 @@ use crate::session::{Answer, Session};
 use crate::workspace::Scratch;
 
 /// Ports of the first node at the host's loopback and where they lead; later nodes have the next ones.
-const PORTS: [(u16, u16); 4] = [(8081, 80), (6379, 6379), (8001, 8000), (8443, 8443)];
+const PORTS: [(u16, u16); 5] = [
+    (8081, 80),
+    (6379, 6379),
+    (8001, 8000),
+    (8443, 8443),
+    (9001, 9000),
+];
 /// Longer than one machine needs alone: they share the host's cores.
 const BOOT_WITHIN: Duration = Duration::from_secs(180);
 /// A sparse file. The data of the store may take a 256th of it.

@@ -88,7 +88,7 @@ pub struct State {
     pub allocations: Slots,
     pub used_at: Instant,
     /// Volume and number of writes that were answered before a majority had them.
-    pub unsettled: BTreeSet<(u64, u64)>,
+    pub unsettled: Vec<(u64, u64)>,
     /// Volumes of which such a write has failed.
     pub failed_volumes: BTreeSet<u64>,
     /// The catalog's records of data that is still being written.
@@ -245,7 +245,12 @@ impl Node {
                 }
             }
             Some(Message::Response(call, response)) => {
-                if let Some(reply) = state.peer(from).calls.remove(&call) {
+                if let Some((_, reply)) = state
+                    .peer(from)
+                    .calls
+                    .extract_if(.., |it| it.0 == call)
+                    .next()
+                {
                     reply.send(response);
                 }
             }

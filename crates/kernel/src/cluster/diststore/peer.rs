@@ -8,7 +8,7 @@ use super::map::ShardSet;
 use crate::base::time::Instant;
 use crate::cluster::transport::PIECE_BYTES;
 use crate::subsystem::Reply;
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::VecDeque;
 use alloc::vec;
 use alloc::vec::Vec;
 use core::ops::Range;
@@ -140,7 +140,7 @@ pub struct Peer {
     pub heartbeat: Heartbeat,
     /// Shards in which it has missed writes of this node, and does not know yet.
     pub missed: ShardSet,
-    pub calls: BTreeMap<u64, Reply<Response>>,
+    pub calls: Vec<(u64, Reply<Response>)>,
     /// Short messages overtake long ones.
     queues: [VecDeque<Pieces>; 2],
     partial: VecDeque<Pieces>,

@@ -206,7 +206,7 @@ impl Node {
         let ((reply, answer), is_up, mut state) = (question(), self.is_up(member), self.state());
         let call = state.unique();
         if is_up && state.send(member.node, Message::Request(call, request)) {
-            state.peer(member.node).calls.insert(call, reply);
+            state.peer(member.node).calls.push((call, reply));
         }
         answer
     }

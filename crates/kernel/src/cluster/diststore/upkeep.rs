@@ -50,7 +50,7 @@ impl Node {
         }
         state.peers.retain(|node, peer| {
             peer.is_up &= now < peer.heard_at + DOWN_AFTER;
-            peer.calls.retain(|_, reply| !reply.is_abandoned());
+            peer.calls.retain(|(_, reply)| !reply.is_abandoned());
             if !peer.is_up {
                 peer.hang_up();
             }

@@ -87,9 +87,8 @@ impl Node {
         let is_settled = || {
             self.state()
                 .unsettled
-                .range((id, 0)..(id, mark))
-                .next()
-                .is_none()
+                .iter()
+                .all(|it| it.0 != id || it.1 > mark)
                 .then_some(())
         };
         self.until(self.now() + PATIENCE, is_settled)
@@ -207,7 +206,7 @@ impl Node {
         self.count_write(result.is_ok(), span);
         match early {
             Some(write) => {
-                self.state().unsettled.remove(&write);
+                self.state().unsettled.retain(|it| *it != write);
                 self.state()
                     .failed_volumes
                     .extend(result.is_err().then_some(volume.id));
