@@ -98,3 +98,13 @@ fn a_comparison_is_the_same_every_time_but_for_the_processors_part() {
     });
     assert_eq!(first, second);
 }
+
+#[test]
+fn real_time_reads_are_answered_within_50_ms_under_a_flood() {
+    for kind in ModelKind::ALL {
+        let outcome = outcome(Policy::MqDeadline, Workload::RealTime, kind);
+        assert!(outcome.wanted > 100 && outcome.missed == 0, "{outcome:?}");
+    }
+    let classless = hdd(Policy::Deadline, Workload::RealTime);
+    assert!(classless.missed > 0, "the flood is one: {classless:?}");
+}

@@ -52,7 +52,7 @@ pub fn fill(outcomes: &[Outcome], report: &mut Report) {
             continue;
         }
         let columns = match workload {
-            Workload::Flood => FLOOD,
+            Workload::Flood | Workload::RealTime => FLOOD,
             Workload::Shares => SHARED,
             _ => USUAL,
         };

@@ -12,6 +12,7 @@ pub enum Workload {
     SequentialMixed,
     Mixed,
     Flood,
+    RealTime,
     Background,
     Shares,
 }
@@ -118,6 +119,15 @@ const FLOOD: &[Stream] = &[
     },
 ];
 
+const REAL_TIME: &[Stream] = &[
+    writes_at_once(200),
+    Stream {
+        priority: Priority::REAL_TIME,
+        wanted_within: Some(Duration::from_millis(50)),
+        ..READS
+    },
+];
+
 const BACKGROUND: &[Stream] = &[writes_at_once(64), READS];
 
 const SHARERS: &[Stream] = &[
@@ -127,12 +137,13 @@ const SHARERS: &[Stream] = &[
 ];
 
 impl Workload {
-    pub const ALL: [Self; 7] = [
+    pub const ALL: [Self; 8] = [
         Self::Random,
         Self::Sequential,
         Self::SequentialMixed,
         Self::Mixed,
         Self::Flood,
+        Self::RealTime,
         Self::Background,
         Self::Shares,
     ];
@@ -148,6 +159,7 @@ impl Workload {
             Self::SequentialMixed => "sequential-mixed",
             Self::Mixed => "mixed",
             Self::Flood => "flood",
+            Self::RealTime => "real-time",
             Self::Background => "background",
             Self::Shares => "shares",
         }
@@ -163,6 +175,9 @@ impl Workload {
             Self::Mixed => "mixed: 5 reads and 3 writes of 8, 4 KiB, 64 at once (simulated disks)",
             Self::Flood => {
                 "flood: 200 writes at once, and reads wanted within 500 ms, which are timed (simulated disks)"
+            }
+            Self::RealTime => {
+                "real-time: 200 writes at once, and real-time reads wanted within 50 ms, which are timed (simulated disks)"
             }
             Self::Background => {
                 "background: 64 writes at once, and reads now and then, timed from the first second on (simulated disks)"
@@ -189,6 +204,7 @@ impl Workload {
                 ..USUAL
             }],
             Self::Flood => FLOOD,
+            Self::RealTime => REAL_TIME,
             Self::Background => BACKGROUND,
             Self::Shares => SHARERS,
         }

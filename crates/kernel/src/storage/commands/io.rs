@@ -138,7 +138,9 @@ fn stats(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failu
             ("writes", &view.counts.write_latency),
             ("flushes", &view.counts.flush_latency),
         ];
-        for (kind, times) in kinds {
+        let real_time =
+            Some(("real-time", &view.counts.real_time_latency)).filter(|(_, it)| it.count() > 0);
+        for (kind, times) in kinds.into_iter().chain(real_time) {
             let [p50, p99, longest] = figures(times);
             table.row(cells! { name, kind, times.count(), p50, p99, longest });
         }

@@ -13,6 +13,8 @@ impl Priority {
     pub const CLASSES: [&'static str; 4] = ["urgent", "real-time", "best-effort", "idle"];
     /// Logs and the flushes behind which acknowledgements wait.
     pub const URGENT: Self = Self(0);
+    /// Of tenants that have a real-time task.
+    pub const REAL_TIME: Self = Self::real_time(4);
     /// What is asked for without a wish.
     pub const USUAL: Self = Self(13);
     /// Scrubbing, resynchronising, whatever nobody waits for.

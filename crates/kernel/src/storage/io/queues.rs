@@ -2,7 +2,7 @@
 
 use super::queue::BlockQueue;
 use super::schedulers::{IoKind, Policy};
-use super::{IoDone, IoError, IoRequest, Submit};
+use super::{IoDone, IoError, IoRequest, Priority, Submit};
 use crate::base::disk::{DiskFacts, Disks, SECTOR_BYTES};
 use crate::base::fixed::Text;
 use crate::base::measurement::{Value, Visit, hand_out};
@@ -12,6 +12,7 @@ use crate::base::tenant::Tenant;
 use crate::base::time::Instant;
 use crate::limits::DISKS_MAX;
 use alloc::boxed::Box;
+use alloc::vec::Vec;
 
 /// The default: the only one that considers both priorities and deadlines.
 const USUAL: Policy = Policy::MqDeadline;
@@ -43,6 +44,8 @@ pub struct Queues {
     policies: [Policy; DISKS_MAX],
     /// Bytes a second that a tenant has of each disk.
     limits: Sparse<Option<u64>>,
+    /// Their usual requests are in the real-time class.
+    pub real_time_tenants: Vec<Tenant>,
 }
 
 impl Default for Queues {
@@ -52,6 +55,7 @@ impl Default for Queues {
             facts: [None; DISKS_MAX],
             policies: [USUAL; DISKS_MAX],
             limits: Sparse::default(),
+            real_time_tenants: Vec::new(),
         }
     }
 }
@@ -141,6 +145,14 @@ impl Queues {
         self.limits[tenant.index()]
     }
 
+    /// The priority of a tenant's usual requests.
+    pub fn priority_of(&self, tenant: Tenant) -> Priority {
+        match self.real_time_tenants.contains(&tenant) {
+            true => Priority::REAL_TIME,
+            false => Priority::USUAL,
+        }
+    }
+
     fn set_limit(&mut self, now: Instant, tenant: Tenant, bytes_per_s: Option<u64>) {
         self.limits[tenant.index()] = bytes_per_s;
         for queue in self.queues.iter_mut().flatten() {
@@ -188,7 +200,7 @@ impl Submit for Queues {
         }
     }
 
-    fn submit(&mut self, now: Instant, request: IoRequest) -> Result<(), (IoError, IoRequest)> {
+    fn submit(&mut self, now: Instant, mut request: IoRequest) -> Result<(), (IoError, IoRequest)> {
         let Some(facts) = self.facts(request.disk) else {
             return Err((IoError::NoDisk, request));
         };
@@ -203,6 +215,9 @@ impl Submit for Queues {
         let bytes = request.sectors.saturating_mul(SECTOR_BYTES as u64);
         if is_transfer && bytes > bytes_max as u64 {
             return Err((IoError::TooLong { bytes_max }, request));
+        }
+        if request.priority == Priority::USUAL {
+            request.priority = self.priority_of(request.tenant);
         }
         match self.queue_mut(request.disk) {
             Some(queue) => queue.submit(now, request),

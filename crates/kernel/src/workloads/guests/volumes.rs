@@ -103,6 +103,16 @@ impl Desk {
         transfer: Transfer,
         fill: impl FnOnce(&mut [u8]),
     ) -> Answer<Transferred> {
+        self.ask_with(Priority::USUAL, around, transfer, fill)
+    }
+
+    pub fn ask_with(
+        &mut self,
+        priority: Priority,
+        around: &mut Around,
+        transfer: Transfer,
+        fill: impl FnOnce(&mut [u8]),
+    ) -> Answer<Transferred> {
         let Transfer {
             volume,
             operation,
@@ -124,7 +134,7 @@ impl Desk {
             block,
             blocks,
             data,
-            priority: Priority::USUAL,
+            priority,
         };
         if let Err((error, request)) = around.get_mut::<Storage>().volumes.submit(request) {
             self.on_done(VolumeDone {

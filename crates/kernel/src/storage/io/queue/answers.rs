@@ -7,8 +7,8 @@ use super::{ASK_AGAIN, BlockQueue, TRIES_MAX};
 use crate::base::disk::{DiskError, DiskOperation};
 use crate::base::time::Instant;
 use crate::limits::IO_REQUESTS_MAX;
-use crate::storage::io::IoError;
 use crate::storage::io::schedulers::{Finished, SlotIndex};
+use crate::storage::io::{IoError, Priority};
 
 impl BlockQueue {
     /// The disk would not take it; says whether it may take another one. One that is being
@@ -61,6 +61,9 @@ impl BlockQueue {
                 }
                 let taken = now.since(held.arrived);
                 let sectors = held.request.sectors;
+                if held.request.priority == Priority::REAL_TIME {
+                    self.counts.real_time_latency.add(taken);
+                }
                 self.counts.on_answered(transfer.operation, sectors, taken);
                 self.end(slot, Ok(()));
                 return;

@@ -44,6 +44,8 @@ counters! {
         write_latency: Histogram,
         /// From the arrival of a flush to its answer.
         flush_latency: Histogram,
+        /// From the arrival of a real-time request to its answer.
+        real_time_latency: Histogram,
     }
 }
 

@@ -1,7 +1,7 @@
 //! MQ-Deadline: Deadline for each priority class.
 //!
 //! Urgent goes first, then real time, then best effort, then idle. A request of a lower
-//! class that has waited for `AGING` goes before all, so none starves. Writes use a
+//! class that has waited for `AGING` goes before all but fresh real-time ones. Writes use a
 //! part of the disk's depth only, so that a read finds a place in the disk at once.
 
 use super::batches::{Batches, Direction};
@@ -16,6 +16,8 @@ use crate::storage::io::queue::WAIT_MAX;
 /// would come first, and knows no classes.
 const AGING: Duration = Duration::from_secs(2);
 const _: () = assert!(AGING.as_nanos() < WAIT_MAX.as_nanos());
+/// For so long, a real-time request goes before aged ones, of which a flood has many.
+const FRESH: Duration = Duration::from_millis(50);
 const CLASSES: usize = Priority::CLASSES.len();
 
 #[derive(Default)]
@@ -44,7 +46,14 @@ impl MqDeadline {
         let waiting = self.table.get(slot)?;
         let may_go = may_write || Direction::of(waiting.operation) == Direction::Read;
         let is_aged = now.since(Instant::from_nanos(arrived)) >= AGING;
-        (may_go && is_aged).then_some(slot)
+        (may_go && is_aged && !self.is_real_time_fresh(now)).then_some(slot)
+    }
+
+    fn is_real_time_fresh(&self, now: Instant) -> bool {
+        let oldest = self
+            .by_arrival
+            .first(Priority::REAL_TIME.class_index() as u16);
+        oldest.is_some_and(|(arrived, _)| now.since(Instant::from_nanos(arrived)) < FRESH)
     }
 }
 

@@ -7,6 +7,7 @@ use super::account::{Account, Admitted, BATCH, Denial};
 use super::virtio::Message;
 use crate::drivers::handlers::Operation;
 use crate::memory::guest::GuestMemory;
+use crate::storage::Storage;
 use crate::storage::volumes::{BLOCK_BYTES, BLOCK_SECTORS, VolumeId, VolumeOperation};
 use crate::subsystem::Answer;
 use crate::subsystem::Around;
@@ -132,7 +133,8 @@ impl Disk {
             }
             match account.admit(around, operation) {
                 Ok(admitted) => {
-                    let answer = desk.ask(around, transfer, |data| {
+                    let priority = around.get::<Storage>().queues.priority_of(account.tenant);
+                    let answer = desk.ask_with(priority, around, transfer, |data| {
                         message.read_into(&board.memory, HEADER_BYTES, data)
                     });
                     self.pending.push(Pending {
