@@ -27,6 +27,7 @@ mod migration;
 mod network;
 mod notary;
 mod power_cut;
+mod real_time;
 mod registry;
 mod replicas;
 mod scenarios;

@@ -136,3 +136,20 @@ fn a_machine_over_its_quotas_costs_its_neighbour_less_than_a_tenth() -> Result<(
     );
     Ok(())
 }
+
+#[test]
+fn a_virtual_processor_runs_in_its_real_time_task() -> Result<()> {
+    let mut node = Node::boot(shape(), System::Small)?;
+    node.all(&[
+        "rt isolate 1",
+        "rt create task --vm small --policy sporadic --budget 5ms",
+    ])?;
+    node.ask("storage create small block 8M")?;
+    node.start("small", &format!("{SMALL} disk=small"))?;
+    node.printed("small", "address")?;
+    node.tell("small", "write 1")?;
+    node.expect("io stats", "real-time")?;
+    node.ask("vm type small spin")?;
+    crate::real_time::reach(&mut node, "task", "throttled", 100)?;
+    node.all(&["rt delete task", "vm pause small"])
+}

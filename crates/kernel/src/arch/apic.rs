@@ -1,6 +1,6 @@
 //! The local APIC: the core's timer, and interrupts to other cores.
 
-use super::vectors::{RESCHEDULE, SPURIOUS, TIMER};
+use super::vectors::{DEVICE_LAST, RESCHEDULE, SPURIOUS, TIMER};
 use super::{clock, core_local, cpu};
 use crate::base::time::{Duration, Instant};
 use crate::limits::CORES_MAX;
@@ -30,6 +30,7 @@ const NON_MASKABLE: u32 = 4 << 8;
 const INIT: u32 = 5 << 8;
 const START: u32 = 6 << 8;
 const ASSERT: u32 = 1 << 14;
+const TO_SELF: u32 = 1 << 18;
 const DELIVERY_PENDING: u32 = 1 << 12;
 const DIVIDE_BY_1: u32 = 0x0b;
 
@@ -199,6 +200,14 @@ pub fn on_timer() {
     ARMED[core_local::index()].store(0, Relaxed);
 }
 
+/// Keeps the interrupts of devices pending on the running core, or lets them in. The timer and other cores get through.
+#[inline]
+pub fn defer_devices(is_deferred: bool) {
+    let class = u64::from(is_deferred) * u64::from(DEVICE_LAST >> 4);
+    // SAFETY: CR8 is the task priority, which only delays interrupts; the class has four bits.
+    unsafe { core::arch::asm!("mov cr8, {}", in(reg) class, options(nostack)) };
+}
+
 pub(super) fn end_of_interrupt() {
     write(END_OF_INTERRUPT, 0);
 }
@@ -225,6 +234,11 @@ fn send(target: u32, command: u32) {
 /// Makes another core check its run queue.
 pub fn send_reschedule(apic_id: u32) {
     send(apic_id, ASSERT | u32::from(RESCHEDULE));
+}
+
+/// Interrupts the running core.
+pub fn send_to_self(vector: u8) {
+    send(0, ASSERT | TO_SELF | u32::from(vector));
 }
 
 /// Sends a non-maskable interrupt.

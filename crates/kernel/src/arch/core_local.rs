@@ -69,6 +69,7 @@ pub fn install(index: usize) {
 
 /// The index of the running core. Unless interrupts are off, the thread may have moved by
 /// the time the caller uses it.
+#[inline]
 pub fn index() -> usize {
     let index: usize;
     // SAFETY: every core installs its cells before it runs anything else, and
@@ -86,12 +87,14 @@ pub fn thread_word() -> usize {
 }
 
 /// Sets the running thread's own word; answers the old one.
+#[inline]
 pub(super) fn swap_thread_word(mut word: usize) -> usize {
     // SAFETY: as for `index`; the cell is this core's, and atomic.
     unsafe { asm!("xchg {}, gs:[8]", inout(reg) word, options(nostack, preserves_flags)) };
     word
 }
 
+#[inline]
 pub fn current() -> &'static CoreLocal {
     &CORES[index()]
 }

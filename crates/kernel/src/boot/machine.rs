@@ -35,6 +35,7 @@ use crate::memory;
 use crate::memory::guest::GuestMemory;
 use crate::memory::view::MemoryView;
 use crate::sched;
+use crate::sched::real_time::RealTimeCores;
 use crate::sched::view::ThreadsView;
 use crate::subsystem::Machine;
 use alloc::boxed::Box;
@@ -304,6 +305,10 @@ impl Machine for Metal {
 
     fn profiler(&self) -> Option<&dyn Profiler> {
         Some(&sched::sampling::Sampler)
+    }
+
+    fn real_time(&self) -> Option<&'static dyn RealTimeCores> {
+        Some(&sched::real_time::running::Cores)
     }
 
     fn power(&mut self, action: PowerAction) {

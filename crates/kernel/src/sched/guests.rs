@@ -48,6 +48,7 @@ fn interrupt(core: usize) {
 }
 
 /// When that thread wants to be interrupted next.
+#[inline]
 pub(super) fn alarm(slot: usize, now: Instant) -> Option<Instant> {
     let alarm = Instant::from_nanos(THREADS[slot].alarm.load(Relaxed));
     (alarm > now).then_some(alarm)

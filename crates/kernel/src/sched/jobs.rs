@@ -3,22 +3,45 @@
 //! Their priority is low, so on a machine with one core they run while the loop sleeps. One more worker has the long jobs;
 //! it shares a core with another worker when no core is idle.
 //! A job that panics ends with its worker, and another worker takes its place.
+//! A tenant that has real-time tasks has their threads as its workers, and no others.
 
-use super::spawn::{Spawn, SpawnError, end, spawn};
+use super::real_time::TaskId;
+use super::spawn::{Spawn, SpawnError, end, prepare};
 use super::table::{ThreadId, current};
 use super::threads::{PRIORITY_LOW, park, run_programs, unpark};
 use crate::arch::{clock, core_local};
 use crate::base::fixed::{Full, Vec};
-use crate::base::job::{EndedJob, Job, JobQueue};
+use crate::base::job::{EndedJob, Job, JobQueue, Order};
 use crate::base::sync::IrqLock;
 use crate::base::tenant::Tenant;
-use crate::limits::{CORES_MAX, JOBS_MAX, LARGE_STACK_BYTES};
+use crate::limits::{JOBS_MAX, LARGE_STACK_BYTES, TENANTS_MAX, THREADS_MAX};
 use spin::Once;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Role {
+    /// Short jobs, on this core.
+    Short(usize),
+    Long,
+    /// Short jobs of one tenant.
+    Task(TaskId, Option<Tenant>),
+    /// Its task was deleted; it ends after its job.
+    Retired,
+}
+
+impl Role {
+    fn takes(self, order: &Order, has_task: &[bool; TENANTS_MAX]) -> bool {
+        match self {
+            Self::Short(_) => !order.is_long && !has_task[order.tenant.index()],
+            Self::Long => order.is_long,
+            Self::Task(_, tenant) => !order.is_long && tenant == Some(order.tenant),
+            Self::Retired => false,
+        }
+    }
+}
 
 struct Worker {
     thread: ThreadId,
-    /// `None` for the one that has the long jobs.
-    core: Option<usize>,
+    role: Role,
     /// What it runs: its number, and whose it is.
     job: Option<(u64, Tenant)>,
 }
@@ -26,17 +49,18 @@ struct Worker {
 struct Jobs {
     queue: JobQueue,
     workers: Vec<Worker, WORKERS_MAX>,
+    /// By tenant; follows from `workers`.
+    has_task: [bool; TENANTS_MAX],
     /// Not taken yet; as many as may wait and run.
     ended: Vec<EndedJob, { JOBS_MAX + WORKERS_MAX }>,
 }
 
-const WORKERS_MAX: usize = CORES_MAX + 1;
-/// A worker's argument, instead of its core.
-const LONG_JOBS: usize = usize::MAX;
+const WORKERS_MAX: usize = THREADS_MAX;
 
 static JOBS: IrqLock<Jobs> = IrqLock::new(Jobs {
     queue: JobQueue::new(),
     workers: Vec::new(),
+    has_task: [false; _],
     ended: Vec::new(),
 });
 /// How often a panic tries to get the lock: some milliseconds.
@@ -49,34 +73,79 @@ pub fn start_workers(wake: fn()) -> Result<(), SpawnError> {
     let online = core_local::online().map(|(core, _)| core);
     let mut others = online.filter(|core| *core != 0).peekable();
     match others.peek() {
-        None => start_worker(Some(0))?,
-        Some(_) => others.try_for_each(|core| start_worker(Some(core)))?,
+        None => start_worker(Role::Short(0))?,
+        Some(_) => others.try_for_each(|core| start_worker(Role::Short(core)))?,
     }
-    start_worker(None)
+    start_worker(Role::Long)
 }
 
-fn start_worker(core: Option<usize>) -> Result<(), SpawnError> {
-    spawn(Spawn {
+fn start_worker(role: Role) -> Result<(), SpawnError> {
+    let wanted = Spawn {
         name: "worker",
         priority: PRIORITY_LOW,
-        pinned_to: core,
+        pinned_to: match role {
+            Role::Short(core) => Some(core),
+            _ => None,
+        },
         entry: run,
-        argument: core.unwrap_or(LONG_JOBS),
+        argument: 0,
         stack_bytes: LARGE_STACK_BYTES,
-    })
-    .map(|_| ())
+    };
+    let thread = prepare(wanted, None)?;
+    add(thread, role);
+    unpark(thread);
+    Ok(())
+}
+
+fn add(thread: ThreadId, role: Role) {
+    let job = None;
+    let kept = JOBS.with(|jobs| jobs.workers.push(Worker { thread, role, job }));
+    crate::invariant!(kept.is_ok(), "more workers than threads");
+}
+
+/// Registers a task's thread before it enters `run`.
+pub(super) fn add_task(thread: ThreadId, task: TaskId) {
+    add(thread, Role::Task(task, None));
+}
+
+pub(super) fn assign(task: TaskId, tenant: Option<Tenant>) {
+    set_role(task, Role::Task(task, tenant));
+}
+
+pub(super) fn retire(task: TaskId) {
+    set_role(task, Role::Retired);
+}
+
+fn set_role(task: TaskId, role: Role) {
+    let mut all: Vec<ThreadId, WORKERS_MAX> = Vec::new();
+    JOBS.with(|jobs| {
+        jobs.has_task = [false; _];
+        for worker in jobs.workers.iter_mut() {
+            if matches!(worker.role, Role::Task(own, _) if own == task) {
+                worker.role = role;
+            }
+            if let Role::Task(_, Some(tenant)) = worker.role {
+                jobs.has_task[tenant.index()] = true;
+            }
+            // Both lists have the same capacity.
+            let _ = all.push(worker.thread);
+        }
+    });
+    // Waiting jobs may be another worker's now.
+    all.iter().for_each(|worker| unpark(*worker));
 }
 
 pub fn start(job: Job) -> Result<(), Full> {
-    let idle: Vec<ThreadId, WORKERS_MAX> = JOBS.with(|jobs| {
-        let is_long = job.order.is_long;
-        let takes = |worker: &&Worker| worker.job.is_none() && worker.core.is_none() == is_long;
+    let mut idle: Vec<ThreadId, WORKERS_MAX> = Vec::new();
+    JOBS.with(|jobs| {
+        let order = job.order;
         jobs.queue.push(job)?;
-        let mut idle = Vec::new();
-        for worker in jobs.workers.iter().filter(takes) {
-            idle.push(worker.thread)?;
-        }
-        Ok(idle)
+        let takes =
+            |worker: &&Worker| worker.job.is_none() && worker.role.takes(&order, &jobs.has_task);
+        jobs.workers
+            .iter()
+            .filter(takes)
+            .try_for_each(|worker| idle.push(worker.thread))
     })?;
     idle.iter().for_each(|worker| unpark(*worker));
     Ok(())
@@ -86,25 +155,24 @@ pub fn take_ended() -> Option<EndedJob> {
     JOBS.with(|jobs| jobs.ended.pop())
 }
 
-fn run(argument: usize) {
+pub(super) fn run(_: usize) {
     let thread = current();
-    let job = None;
-    let core = (argument != LONG_JOBS).then_some(argument);
     run_programs();
-    let kept = JOBS.with(|jobs| jobs.workers.push(Worker { thread, core, job }));
-    crate::invariant!(kept.is_ok(), "more workers than cores");
-    loop {
-        let next = JOBS.with(|jobs| {
-            let job = jobs.queue.take(|order| order.is_long == core.is_none())?;
-            let worker = jobs
-                .workers
-                .iter_mut()
-                .find(|worker| worker.thread == thread);
-            if let Some(worker) = worker {
-                worker.job = Some((job.number, job.order.tenant));
-            }
-            Some(job)
-        });
+    let take = |jobs: &mut Jobs| {
+        let index = jobs
+            .workers
+            .iter()
+            .position(|worker| worker.thread == thread)?;
+        let role = jobs.workers[index].role;
+        if role == Role::Retired {
+            jobs.workers.remove(index);
+            return None;
+        }
+        let job = jobs.queue.take(|order| role.takes(order, &jobs.has_task));
+        jobs.workers[index].job = job.as_ref().map(|job| (job.number, job.order.tenant));
+        Some(job)
+    };
+    while let Some(next) = JOBS.with(take) {
         match next {
             Some(job) => on_ended(thread, job.run(clock::now())),
             None => park(),
@@ -166,9 +234,13 @@ pub fn fail() -> ! {
         }
         Some(worker)
     });
-    if let Some(Worker { core, job, .. }) = worker {
-        // Without memory for another worker, the other ones have more to do.
-        let _ = start_worker(core);
+    if let Some(Worker { role, job, .. }) = worker {
+        match role {
+            // Without memory for another worker, the other ones have more to do.
+            Role::Short(_) | Role::Long => drop(start_worker(role)),
+            Role::Task(task, _) => retire(task),
+            Role::Retired => {}
+        }
         if let Some((number, _)) = job {
             let result = None;
             let begun = None;

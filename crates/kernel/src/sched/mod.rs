@@ -1,18 +1,25 @@
 //! L2: the scheduler.
 //!
-//! `policy` decides on plain data; `threads` carries the decisions out.
+//! `policy` and `real_time` decide on plain data; `threads` carries the decisions out.
 
 pub mod policy;
+pub mod real_time;
 pub mod view;
 
 #[cfg(target_os = "none")]
 pub mod guests;
+#[cfg(target_os = "none")]
+mod hierarchy;
+#[cfg(target_os = "none")]
+mod isolation;
 #[cfg(target_os = "none")]
 pub mod jobs;
 #[cfg(target_os = "none")]
 pub mod sampling;
 #[cfg(target_os = "none")]
 pub mod selftest;
+#[cfg(target_os = "none")]
+mod semaphore;
 #[cfg(target_os = "none")]
 mod spawn;
 #[cfg(target_os = "none")]

@@ -13,6 +13,8 @@ pub struct Runnable {
     pub priority: u8,
     /// Is it pinned to its core?
     pub is_pinned: bool,
+    /// Its index among the real-time tasks of its core; then `priority` does not count.
+    pub task: Option<u8>,
 }
 
 /// The ready threads of one core, without the running one.
@@ -51,6 +53,18 @@ impl FixedPriority {
             threads: Vec::new(),
         }
     }
+
+    /// The priority of the next thread.
+    #[inline]
+    pub fn highest(&self) -> Option<u8> {
+        self.threads.last().map(|next| next.priority)
+    }
+
+    /// Removes the most urgent thread that is wanted.
+    pub fn take(&mut self, is_wanted: impl Fn(&Runnable) -> bool) -> Option<Runnable> {
+        let index = self.threads.iter().rposition(is_wanted)?;
+        self.threads.remove(index)
+    }
 }
 
 impl Default for FixedPriority {
@@ -60,7 +74,11 @@ impl Default for FixedPriority {
 }
 
 impl Policy for FixedPriority {
+    #[inline]
     fn add(&mut self, thread: Runnable, _now: Instant) -> bool {
+        if self.highest() < Some(thread.priority) {
+            return self.threads.push(thread).is_ok();
+        }
         // Before its equals in the list, so it runs after them.
         let place = self
             .threads
@@ -68,24 +86,23 @@ impl Policy for FixedPriority {
         self.threads.insert(place, thread).is_ok()
     }
 
+    #[inline]
     fn pick(&mut self, _now: Instant) -> Option<Runnable> {
         self.threads.pop()
     }
 
     fn give_away(&mut self, may_move: impl Fn(&Runnable) -> bool) -> Option<Runnable> {
-        let index = self
-            .threads
-            .iter()
-            .rposition(|thread| !thread.is_pinned && may_move(thread))?;
-        self.threads.remove(index)
+        self.take(|thread| !thread.is_pinned && may_move(thread))
     }
 
+    #[inline]
     fn preempts(&self, running: &Runnable, ran: Duration) -> bool {
         self.threads.last().is_some_and(|next| {
             next.priority > running.priority || (next.priority == running.priority && ran >= TURN)
         })
     }
 
+    #[inline]
     fn slice(&self, running: &Runnable) -> Option<Duration> {
         let has_equal = self
             .threads
@@ -94,6 +111,7 @@ impl Policy for FixedPriority {
         has_equal.then_some(TURN)
     }
 
+    #[inline]
     fn ready(&self) -> usize {
         self.threads.len()
     }
@@ -108,6 +126,7 @@ mod tests {
             slot,
             priority,
             is_pinned: false,
+            task: None,
         }
     }
 

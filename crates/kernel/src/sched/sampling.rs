@@ -55,6 +55,7 @@ pub(super) fn before_switch(core: usize) {
 }
 
 /// When the core, which is busy, wants an interrupt for its next sample.
+#[inline]
 pub(super) fn next(core: usize) -> Option<Instant> {
     let next = CORES[core].next.load(Relaxed);
     (next != 0).then(|| Instant::from_nanos(next))

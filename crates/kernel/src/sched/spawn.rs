@@ -39,11 +39,16 @@ pub struct Spawn<'a> {
 
 /// Starts a thread; it ends when `entry` returns.
 pub fn spawn(wanted: Spawn<'_>) -> Result<ThreadId, SpawnError> {
+    prepare(wanted, None).inspect(|thread| unpark(*thread))
+}
+
+/// Creates a parked thread, for the real-time task with this index if there is one.
+pub(super) fn prepare(wanted: Spawn<'_>, task: Option<usize>) -> Result<ThreadId, SpawnError> {
     let slot = claim().ok_or(SpawnError::TableFull)?;
     let thread = &THREADS[slot];
     let old_stack = thread.label.with(|label| label.stack);
     let stack = match old_stack {
-        // Only the control loop needs more, and it starts before any thread has ended.
+        // A smaller stack is lost. There are two sizes, so that happens at most once per slot.
         Some(stack) if stack.bytes() >= wanted.stack_bytes as u64 => {
             memory::rename_stack(stack, wanted.name);
             stack
@@ -61,6 +66,8 @@ pub fn spawn(wanted: Spawn<'_>) -> Result<ThreadId, SpawnError> {
     });
     thread.priority.store(wanted.priority, Relaxed);
     thread.is_pinned.store(wanted.pinned_to.is_some(), Relaxed);
+    thread.exiled_from.store(0, Relaxed);
+    thread.set_task(task);
     thread.is_notified.store(false, Relaxed);
     thread.run_nanos.store(0, Relaxed);
     thread.switches.store(0, Relaxed);
@@ -71,12 +78,10 @@ pub fn spawn(wanted: Spawn<'_>) -> Result<ThreadId, SpawnError> {
     // Under the lock, so that a late wake-up of the slot's previous thread is recognised by its
     // generation.
     CORES[home].queue.with(|_| thread.set_state(State::Parked));
-    let id = ThreadId {
+    Ok(ThreadId {
         slot,
         generation: thread.generation.load(Relaxed),
-    };
-    unpark(id);
-    Ok(id)
+    })
 }
 
 /// The entry point of every thread.

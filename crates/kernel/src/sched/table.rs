@@ -86,6 +86,10 @@ pub(super) struct Thread {
     pub priority: AtomicU8,
     pub is_pinned: AtomicBool,
     pub home: AtomicUsize,
+    /// The isolated core that it was pinned to; 0 if there is none.
+    pub exiled_from: AtomicUsize,
+    /// Its index among the real-time tasks of its core plus 1; 0 for an ordinary thread.
+    task: AtomicU8,
     /// Woken while it was not waiting, so its next wait ends at once.
     pub is_notified: AtomicBool,
     pub run_nanos: AtomicU64,
@@ -121,6 +125,8 @@ impl Thread {
             priority: AtomicU8::new(0),
             is_pinned: AtomicBool::new(false),
             home: AtomicUsize::new(0),
+            exiled_from: AtomicUsize::new(0),
+            task: AtomicU8::new(0),
             is_notified: AtomicBool::new(false),
             run_nanos: AtomicU64::new(0),
             ready_since: AtomicU64::new(0),
@@ -143,11 +149,23 @@ impl Thread {
         self.stack_high_water.load(Relaxed)
     }
 
+    #[inline]
     pub fn state(&self) -> State {
         State::ALL[usize::from(self.state.load(Acquire))]
     }
 
+    #[inline]
+    pub fn task(&self) -> Option<u8> {
+        self.task.load(Relaxed).checked_sub(1)
+    }
+
+    pub fn set_task(&self, index: Option<usize>) {
+        self.task
+            .store(index.map_or(0, |index| index as u8 + 1), Relaxed);
+    }
+
     /// It leaves the run queue for a core.
+    #[inline]
     pub fn end_wait(&self, now: Instant) {
         let since = Instant::from_nanos(self.ready_since.swap(0, Relaxed));
         let waited = now.since(since).as_nanos();
@@ -155,6 +173,7 @@ impl Thread {
         self.longest_wait_nanos.fetch_max(waited, Relaxed);
     }
 
+    #[inline]
     pub fn set_state(&self, state: State) {
         self.state
             .store(state as u8, core::sync::atomic::Ordering::Release);
@@ -225,7 +244,11 @@ pub fn view(view: &mut ThreadsView, now: Instant) {
         let row = ThreadView {
             id: slot as u64,
             name,
-            state: state.name(),
+            state: match (state, thread.task()) {
+                // Only the schedule knows whether it waits for its period or for the core.
+                (State::Ready, Some(_)) => "waiting",
+                _ => state.name(),
+            },
             priority: thread.priority.load(Relaxed),
             core: home,
             is_pinned: thread.is_pinned.load(Relaxed),

@@ -6,9 +6,10 @@
 //! thread can move to another core, unless it is pinned or its old core is still on its
 //! stack.
 
-use super::policy::{FixedPriority, Policy, Runnable};
+use super::hierarchy::Hierarchy;
+use super::policy::{Policy, Runnable};
 use super::table::{CURRENT, RUNS_SINCE, State, THREADS, Thread, ThreadId};
-use super::{guests, sampling};
+use super::{guests, isolation, sampling};
 use crate::arch::{apic, clock, context, core_local};
 use crate::base::fixed::Vec;
 use crate::base::sync::IrqLock;
@@ -29,9 +30,10 @@ pub const PRIORITY_WATCHDOG: u8 = 31;
 
 /// The scheduler state of one core.
 pub(super) struct Queue {
-    policy: FixedPriority,
+    pub(super) policy: Hierarchy,
     /// Sorted by deadline; the earliest is last.
     sleepers: Vec<(Instant, usize), THREADS_MAX>,
+    defers_devices: bool,
 }
 
 pub(super) struct Core {
@@ -41,7 +43,7 @@ pub(super) struct Core {
     switches: AtomicU64,
     idle_nanos: AtomicU64,
     busy_nanos: AtomicU64,
-    ready: AtomicUsize,
+    pub(super) ready: AtomicUsize,
 }
 
 impl Core {
@@ -63,8 +65,9 @@ pub(super) fn idle_slot(core: usize) -> Option<usize> {
 pub(super) static CORES: [Core; CORES_MAX] = [const {
     Core {
         queue: IrqLock::new(Queue {
-            policy: FixedPriority::new(),
+            policy: Hierarchy::new(),
             sleepers: Vec::new(),
+            defers_devices: false,
         }),
         idle: AtomicUsize::new(0),
         switches: AtomicU64::new(0),
@@ -81,10 +84,10 @@ pub fn set_trace(trace: &'static Trace) {
     TRACE.call_once(|| trace);
 }
 
-fn trace(kind: Kind, first: usize, second: usize) {
+fn trace(now: Instant, kind: Kind, first: usize, second: usize) {
     if let Some(trace) = TRACE.get() {
         trace.push(
-            clock::now(),
+            now,
             core_local::index() as u8,
             kind,
             first as u64,
@@ -99,6 +102,7 @@ fn runnable(slot: usize) -> Runnable {
         slot,
         priority: thread.priority.load(Relaxed),
         is_pinned: thread.is_pinned.load(Relaxed),
+        task: thread.task(),
     }
 }
 
@@ -122,7 +126,7 @@ pub fn idle() -> ! {
 fn maybe_steal() -> bool {
     let thief = core_local::index();
     for (victim, _) in core_local::online().filter(|(index, _)| *index != thief) {
-        if CORES[victim].ready.load(Relaxed) == 0 {
+        if CORES[victim].ready.load(Relaxed) == 0 || isolation::is_isolated(thief) {
             continue;
         }
         let taken = CORES[victim].queue.with(|queue| {
@@ -141,18 +145,20 @@ fn maybe_steal() -> bool {
     false
 }
 
-fn add_ready(core: usize, slot: usize) {
-    CORES[core].queue.with(|queue| enqueue(core, queue, slot));
+pub(super) fn add_ready(core: usize, slot: usize) {
+    CORES[core]
+        .queue
+        .with(|queue| enqueue(core, queue, slot, clock::now()));
 }
 
-fn enqueue(core: usize, queue: &mut Queue, slot: usize) {
-    let now = clock::now();
+pub(super) fn enqueue(core: usize, queue: &mut Queue, slot: usize, now: Instant) {
+    let thread = runnable(slot);
     // One that another core has taken over has waited since before.
     let since = &THREADS[slot].ready_since;
-    if since.load(Relaxed) == 0 {
+    if since.load(Relaxed) == 0 && thread.task.is_none() {
         since.store(now.as_nanos(), Relaxed);
     }
-    let is_added = queue.policy.add(runnable(slot), now);
+    let is_added = queue.policy.add(thread, now);
     crate::invariant!(is_added, "a run queue is smaller than the thread table");
     CORES[core].ready.store(queue.policy.ready(), Relaxed);
 }
@@ -192,7 +198,7 @@ pub fn yield_now() {
         let slot = CURRENT[core].load(Relaxed);
         CORES[core].queue.with(|queue| {
             THREADS[slot].set_state(State::Ready);
-            enqueue(core, queue, slot);
+            enqueue(core, queue, slot, clock::now());
         });
         reschedule();
     });
@@ -242,8 +248,8 @@ pub(super) fn leave(state: State, deadline: Option<Instant>) {
 enum Woken {
     /// It was not waiting (now it is notified), or it has ended.
     NotWaiting,
-    /// It is in the queue of its home core.
-    Queued,
+    /// It is in the queue of its home core, since then.
+    Queued(Instant),
     /// It is ready and has moved to this core, but is not in its queue yet.
     Moved(usize),
 }
@@ -262,10 +268,10 @@ pub fn unpark(id: ThreadId) {
                 // It has moved meanwhile.
                 None => continue,
                 Some(Woken::NotWaiting) => return,
-                Some(Woken::Queued) => return announce(home, id.slot),
+                Some(Woken::Queued(now)) => return announce(home, id.slot, now),
                 Some(Woken::Moved(other)) => {
                     add_ready(other, id.slot);
-                    return announce(other, id.slot);
+                    return announce(other, id.slot, clock::now());
                 }
             }
         }
@@ -298,21 +304,25 @@ fn wake_at_home(queue: &mut Queue, id: ThreadId, home: usize) -> Woken {
             Woken::Moved(other)
         }
         None => {
-            enqueue(home, queue, id.slot);
-            Woken::Queued
+            let now = clock::now();
+            enqueue(home, queue, id.slot, now);
+            Woken::Queued(now)
         }
     }
 }
 
-/// An idle core that can run the thread while its home is busy.
+/// An idle core that can run the thread while its home is busy, or the core that an exile returns to.
 fn idle_core_for(thread: &Thread, home: usize) -> Option<usize> {
     let may_move = !thread.is_pinned.load(Relaxed) && thread.context.is_saved();
+    if may_move && let Some(core) = isolation::maybe_return(thread) {
+        return Some(core);
+    }
     if !may_move || is_idle(home) {
         return None;
     }
     core_local::online()
         .map(|(index, _)| index)
-        .find(|&index| index != home && is_idle(index))
+        .find(|&index| index != home && is_idle(index) && !isolation::is_isolated(index))
 }
 
 fn is_idle(core: usize) -> bool {
@@ -320,8 +330,13 @@ fn is_idle(core: usize) -> bool {
 }
 
 /// Makes `core` notice a thread that has become ready.
-fn announce(core: usize, slot: usize) {
-    trace(Kind::Wake, slot, core);
+fn announce(core: usize, slot: usize, now: Instant) {
+    trace(now, Kind::Wake, slot, core);
+    notify(core);
+}
+
+/// Makes `core` decide again what to run. Interrupts are off.
+pub(super) fn notify(core: usize) {
     if core != core_local::index() {
         if let Some(cells) = core_local::of(core) {
             apic::send_reschedule(cells.apic_id.load(Relaxed));
@@ -339,6 +354,9 @@ pub fn reschedule() {
         return;
     };
     sampling::before_switch(core);
+    if isolation::is_isolated(core) {
+        isolation::evict(core);
+    }
     let now = clock::now();
     let from = CURRENT[core].load(Relaxed);
     let to = CORES[core]
@@ -352,6 +370,7 @@ pub fn reschedule() {
     THREADS[to].switches.fetch_add(1, Relaxed);
     CORES[core].switches.fetch_add(1, Relaxed);
     trace(
+        now,
         Kind::Switch,
         to,
         usize::from(THREADS[to].priority.load(Relaxed)),
@@ -370,10 +389,19 @@ fn choose(queue: &mut Queue, core: usize, (from, idle): (usize, usize), now: Ins
     {
         queue.sleepers.pop();
         THREADS[slot].set_state(State::Ready);
-        enqueue(core, queue, slot);
+        enqueue(core, queue, slot, now);
     }
     let ran = now.since(Instant::from_nanos(RUNS_SINCE[core].load(Relaxed)));
     let is_running = THREADS[from].state() == State::Running;
+    if queue.policy.schedule.is_some() || queue.defers_devices {
+        let is_awake = is_running || THREADS[from].state() == State::Ready;
+        queue.policy.decide(runnable(from), is_awake, now);
+        // Handlers only wake the control loop, which has to wait anyway. This way they cost a task nothing.
+        if queue.defers_devices != queue.policy.is_urgent() {
+            queue.defers_devices = !queue.defers_devices;
+            apic::defer_devices(queue.defers_devices);
+        }
+    }
     let stays = is_running && !queue.policy.preempts(&runnable(from), ran);
     let to = if stays {
         from
@@ -381,11 +409,13 @@ fn choose(queue: &mut Queue, core: usize, (from, idle): (usize, usize), now: Ins
         if is_running {
             THREADS[from].set_state(State::Ready);
             if from != idle {
-                enqueue(core, queue, from);
+                enqueue(core, queue, from, now);
             }
         }
         let next = queue.policy.pick(now).map_or(idle, |thread| {
-            THREADS[thread.slot].end_wait(now);
+            if thread.task.is_none() {
+                THREADS[thread.slot].end_wait(now);
+            }
             thread.slot
         });
         CORES[core].ready.store(queue.policy.ready(), Relaxed);
@@ -397,8 +427,15 @@ fn choose(queue: &mut Queue, core: usize, (from, idle): (usize, usize), now: Ins
     let wake = queue.sleepers.last().map(|(due, _)| *due);
     let sample = (to != idle).then(|| sampling::next(core)).flatten();
     let alarm = guests::alarm(to, now);
-    let times = [slice, wake, sample, alarm];
-    apic::arm_timer(now, times.into_iter().flatten().min());
+    let or_never = |time: Option<Instant>| time.map_or(u64::MAX, Instant::as_nanos);
+    let first = or_never(slice)
+        .min(or_never(wake))
+        .min(or_never(sample))
+        .min(or_never(alarm));
+    apic::arm_timer(
+        now,
+        (first != u64::MAX).then_some(Instant::from_nanos(first)),
+    );
     to
 }
 

@@ -16,7 +16,7 @@ pub struct ThreadsView {
 pub struct ThreadView {
     pub id: u64,
     pub name: Text<THREAD_NAME_MAX>,
-    /// `running`, `ready`, `sleeping`, `parked`.
+    /// `running`, `ready`, `sleeping`, `parked`; `waiting` for a real-time task.
     pub state: &'static str,
     /// Higher runs first.
     pub priority: u8,

@@ -26,6 +26,7 @@ use crate::drivers::devices::view::DevicesView;
 use crate::drivers::pci::address::Address;
 use crate::memory::guest::GuestMemory;
 use crate::memory::view::MemoryView;
+use crate::sched::real_time::RealTimeCores;
 use crate::sched::view::ThreadsView;
 use alloc::boxed::Box;
 use core::any::Any;
@@ -115,6 +116,10 @@ pub trait Machine: Any {
     }
     /// Takes samples of its cores; `None` where they are simulated.
     fn profiler(&self) -> Option<&dyn Profiler> {
+        None
+    }
+    /// Runs real-time tasks; `None` where the cores are simulated.
+    fn real_time(&self) -> Option<&'static dyn RealTimeCores> {
         None
     }
     /// Restarts the machine or switches it off; on metal it does not return.

@@ -5,5 +5,6 @@ pub mod containers;
 pub mod guests;
 pub mod load;
 pub mod name;
+pub mod real_time;
 pub mod schedule;
 pub mod wasi;

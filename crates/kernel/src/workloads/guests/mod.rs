@@ -44,6 +44,7 @@ use crate::base::digest::{Digest, Hex};
 use crate::base::measurement::{Value, Visit, hand_out};
 use crate::base::metric::Usage;
 use crate::base::subject::Subject;
+use crate::base::tenant::Tenant;
 use crate::base::time::Instant;
 use crate::cluster::bulk::BulkId;
 use crate::limits::JOBS_MAX;
@@ -104,6 +105,11 @@ impl Guests {
 
     fn running(&self) -> impl Iterator<Item = &Running> {
         self.all.iter().filter_map(Guest::running)
+    }
+
+    /// The tenant of a machine that runs.
+    pub(super) fn tenant_of(&self, name: &str) -> Option<Tenant> {
+        Some(self.get(name).ok()?.running()?.account.tenant)
     }
 
     fn check_new(&mut self, settings: &Settings) -> Result<(), Failure> {

@@ -1,0 +1,131 @@
+//! The policy of a core: real-time tasks, and ordinary threads beside them.
+//!
+//! A core without tasks has no schedule, and only passes the calls on to `FixedPriority`.
+
+use super::policy::{FixedPriority, Policy, Runnable};
+use super::real_time::schedule::Schedule;
+use super::real_time::spec::{Band, NEVER};
+use super::threads::{PRIORITY_IDLE, PRIORITY_NORMAL};
+use crate::base::time::{Duration, Instant};
+use alloc::boxed::Box;
+
+/// How soon an isolated core comes back to evict a thread whose stack it was still on.
+const EVICT_AFTER: Duration = Duration::from_micros(100);
+
+pub struct Hierarchy {
+    ordinary: FixedPriority,
+    /// Present if there are tasks, or if the core is isolated.
+    pub schedule: Option<Box<Schedule>>,
+    pub is_isolated: bool,
+    /// The last decision: the index of the task to run, and how long that holds.
+    chosen: Option<usize>,
+    span: Option<Duration>,
+}
+
+impl Hierarchy {
+    pub const fn new() -> Self {
+        Self {
+            ordinary: FixedPriority::new(),
+            schedule: None,
+            is_isolated: false,
+            chosen: None,
+            span: None,
+        }
+    }
+
+    pub fn take_unused(&mut self) -> Option<Box<Schedule>> {
+        self.schedule
+            .take_if(|it| it.is_empty() && !self.is_isolated)
+    }
+
+    /// Removes an ordinary thread from an isolated core, even a pinned one.
+    pub fn evict(&mut self, may_move: impl Fn(&Runnable) -> bool) -> Option<Runnable> {
+        self.ordinary.take(|it| self.is_isolated && may_move(it))
+    }
+
+    /// Has the last decision put a task before the control loop?
+    #[inline]
+    pub fn is_urgent(&self) -> bool {
+        self.schedule.as_ref().is_some_and(|it| it.is_urgent())
+    }
+
+    /// Comes before `preempts`, `pick` and `slice` if there is a schedule. `last` has run until now.
+    pub fn decide(&mut self, last: Runnable, is_awake: bool, now: Instant) {
+        let Some(schedule) = &mut self.schedule else {
+            return;
+        };
+        let mut priority = self.ordinary.highest().unwrap_or(PRIORITY_IDLE);
+        match last.task {
+            Some(index) => schedule.set_awake(index.into(), is_awake, now.as_nanos()),
+            None if is_awake => priority = priority.max(last.priority),
+            None => {}
+        }
+        let band = match priority {
+            PRIORITY_IDLE => None,
+            PRIORITY_NORMAL.. => Some(Band::Kernel),
+            _ => Some(Band::Share),
+        };
+        let (chosen, mut until) =
+            schedule.decide(now.as_nanos(), band.filter(|_| !self.is_isolated));
+        if self.is_isolated && band.is_some() {
+            until = until.min((now + EVICT_AFTER).as_nanos());
+        }
+        self.chosen = chosen;
+        self.span = (until != NEVER).then(|| Instant::from_nanos(until).since(now));
+    }
+}
+
+impl Policy for Hierarchy {
+    #[inline]
+    fn add(&mut self, thread: Runnable, now: Instant) -> bool {
+        match (thread.task, &mut self.schedule) {
+            (Some(index), Some(schedule)) => {
+                schedule.set_awake(index.into(), true, now.as_nanos());
+                true
+            }
+            _ => self.ordinary.add(thread, now),
+        }
+    }
+
+    #[inline]
+    fn pick(&mut self, now: Instant) -> Option<Runnable> {
+        match (&self.schedule, self.chosen) {
+            (Some(schedule), Some(index)) => Some(Runnable {
+                slot: schedule.task(index)?.slot?,
+                priority: PRIORITY_IDLE,
+                is_pinned: true,
+                task: Some(index as u8),
+            }),
+            (Some(_), None) if self.is_isolated => None,
+            _ => self.ordinary.pick(now),
+        }
+    }
+
+    fn give_away(&mut self, may_move: impl Fn(&Runnable) -> bool) -> Option<Runnable> {
+        self.ordinary.give_away(may_move)
+    }
+
+    #[inline]
+    fn preempts(&self, running: &Runnable, ran: Duration) -> bool {
+        match (&self.schedule, running.task) {
+            (Some(_), Some(index)) => self.chosen != Some(index.into()),
+            (Some(_), None) if self.chosen.is_some() || self.is_isolated => true,
+            _ => self.ordinary.preempts(running, ran),
+        }
+    }
+
+    #[inline]
+    fn slice(&self, running: &Runnable) -> Option<Duration> {
+        let turn = self.ordinary.slice(running);
+        match (&self.schedule, self.span) {
+            (Some(_), Some(span)) => Some(turn.map_or(span, |turn| turn.min(span))),
+            _ => turn,
+        }
+    }
+
+    /// Only ordinary threads count: tasks never move, and never wait for an idle core.
+    #[inline]
+    fn ready(&self) -> usize {
+        self.ordinary.ready()
+    }
+}

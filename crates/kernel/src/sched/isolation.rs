@@ -1,0 +1,74 @@
+//! Isolated cores, which run only real-time tasks.
+//!
+//! Ordinary threads leave such a core when they become ready on it. Pinned ones are exiles: they run on any other core,
+//! and return with their first wake-up after the isolation.
+
+use super::table::{THREADS, Thread, ThreadId};
+use super::threads::{CORES, add_ready, notify, unpark};
+use crate::arch::core_local;
+use crate::limits::CORES_MAX;
+use core::sync::atomic::{
+    AtomicBool,
+    Ordering::{Relaxed, Release},
+};
+
+static IS_ISOLATED: [AtomicBool; CORES_MAX] = [const { AtomicBool::new(false) }; _];
+
+#[inline]
+pub fn is_isolated(core: usize) -> bool {
+    IS_ISOLATED[core].load(Relaxed)
+}
+
+pub fn set(core: usize, is_isolated: bool) {
+    IS_ISOLATED[core].store(is_isolated, Relaxed);
+}
+
+/// The first core is never isolated.
+pub fn last_shared_core() -> usize {
+    let cores = core_local::online().map(|(core, _)| core);
+    cores.filter(|core| !is_isolated(*core)).last().unwrap_or(0)
+}
+
+/// Hands the ready ordinary threads of the running core to another. Interrupts are off.
+#[cold]
+pub fn evict(core: usize) {
+    let next = || {
+        CORES[core].queue.with(|queue| {
+            let slot = queue
+                .policy
+                .evict(|it| THREADS[it.slot].context.is_saved())?
+                .slot;
+            let (thread, target) = (&THREADS[slot], last_shared_core());
+            if thread.is_pinned.swap(false, Relaxed) {
+                thread.exiled_from.store(core, Relaxed);
+            }
+            thread.home.store(target, Release);
+            CORES[core].ready.fetch_sub(1, Relaxed);
+            Some((slot, target))
+        })
+    };
+    while let Some((slot, target)) = next() {
+        add_ready(target, slot);
+        notify(target);
+    }
+}
+
+/// Pins a waking exile again if it may return, and says where.
+pub fn maybe_return(thread: &Thread) -> Option<usize> {
+    let core = thread.exiled_from.load(Relaxed);
+    (core != 0 && !is_isolated(core)).then(|| {
+        thread.exiled_from.store(0, Relaxed);
+        thread.is_pinned.store(true, Relaxed);
+        core
+    })
+}
+
+/// Lets those return that only their timer would wake.
+pub fn wake_exiles(core: usize) {
+    for (slot, thread) in THREADS.iter().enumerate() {
+        let generation = thread.generation.load(Relaxed);
+        if thread.exiled_from.load(Relaxed) == core {
+            unpark(ThreadId { slot, generation });
+        }
+    }
+}

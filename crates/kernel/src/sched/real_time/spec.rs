@@ -1,0 +1,243 @@
+//! The parameters of a real-time task, and the order of urgency.
+
+/// A duration, or a time since boot.
+pub type Nanos = u64;
+
+pub const NEVER: Nanos = Nanos::MAX;
+/// Shorter budgets would go to interrupts and switches.
+pub const BUDGET_MIN: Nanos = 20_000;
+pub const PERIOD_MIN: Nanos = 100_000;
+/// The product of two such times fits 64 bits.
+pub const PERIOD_MAX: Nanos = 1_000_000_000;
+pub const PRIORITY_MAX: u8 = 99;
+/// The default weight, and that of all ordinary workers of a core together.
+pub const WEIGHT_USUAL: u64 = 100;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Algorithm {
+    FixedPriority,
+    RateMonotonic,
+    DeadlineMonotonic,
+    EarliestDeadline,
+    LeastLaxity,
+    ProportionalShare,
+    ConstantBandwidth,
+    SporadicServer,
+}
+
+impl Algorithm {
+    pub const ALL: [Self; 8] = [
+        Self::FixedPriority,
+        Self::RateMonotonic,
+        Self::DeadlineMonotonic,
+        Self::EarliestDeadline,
+        Self::LeastLaxity,
+        Self::ProportionalShare,
+        Self::ConstantBandwidth,
+        Self::SporadicServer,
+    ];
+    pub const NAMES: [&str; 8] = [
+        "fixed", "rm", "dm", "edf", "llf", "share", "cbs", "sporadic",
+    ];
+
+    pub const fn name(self) -> &'static str {
+        Self::NAMES[self as usize]
+    }
+
+    pub fn parse(word: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|it| it.name() == word)
+    }
+
+    /// Does it bound the demand of a thread that sleeps and wakes at any time?
+    pub const fn is_server(self) -> bool {
+        matches!(
+            self,
+            Self::ConstantBandwidth | Self::SporadicServer | Self::ProportionalShare
+        )
+    }
+
+    pub const fn band(self) -> Band {
+        match self {
+            Self::EarliestDeadline | Self::LeastLaxity | Self::ConstantBandwidth => Band::Deadline,
+            Self::ProportionalShare => Band::Share,
+            _ => Band::Fixed,
+        }
+    }
+}
+
+/// A band runs only while those before it have nothing to run.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Band {
+    Deadline,
+    Fixed,
+    /// The control loop, and ordinary threads above it.
+    Kernel,
+    /// Proportional shares, and ordinary workers.
+    Share,
+    /// Soft tasks without budget.
+    Background,
+}
+
+/// A band and a key within it, in one word; the lowest runs.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct Rank(u64);
+
+impl Rank {
+    /// Of something that cannot run.
+    pub const NONE: Self = Self(u64::MAX);
+
+    /// Keys have 61 bits, which is 73 years.
+    #[inline]
+    pub const fn new(band: Band, key: u64) -> Self {
+        Self((band as u64) << 61 | key)
+    }
+
+    #[inline]
+    pub const fn is_in(self, band: Band) -> bool {
+        self.0 >> 61 == band as u64
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Strictness {
+    /// Admitted only with a guarantee. A late job goes on.
+    Hard,
+    /// Admitted only with a guarantee. A late job is dropped.
+    Firm,
+    /// Needs no guarantee, and may use idle time beyond its budget.
+    Soft,
+}
+
+impl Strictness {
+    pub const fn name(self) -> &'static str {
+        ["hard", "firm", "soft"][self as usize]
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Work {
+    /// A job in each period.
+    Periodic,
+    /// The jobs of a tenant, such as slices of containers and virtual processors.
+    Tenant,
+    /// No thread: its members share its budget.
+    Group,
+    /// Answers messages, with the rank and the budget of their senders.
+    Service,
+}
+
+/// What one task at a time can have.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Resource {
+    Lock(u8),
+    /// The index of a service.
+    Service(usize),
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Spec {
+    pub algorithm: Algorithm,
+    pub strictness: Strictness,
+    pub work: Work,
+    /// Processor time per period, including timer interrupts and switches.
+    pub budget: Nanos,
+    pub period: Nanos,
+    /// From the start of the period.
+    pub deadline: Nanos,
+    /// How long a periodic job computes.
+    pub run: Nanos,
+    pub priority: u8,
+    pub weight: u64,
+    /// The index of its group.
+    pub group: Option<usize>,
+    /// Only one, so that there are no deadlocks.
+    pub resource: Option<Resource>,
+    /// How long a job has the resource.
+    pub hold: Nanos,
+}
+
+impl Spec {
+    pub const fn new(algorithm: Algorithm, budget: Nanos, period: Nanos) -> Self {
+        Self {
+            algorithm,
+            strictness: Strictness::Hard,
+            work: Work::Periodic,
+            budget,
+            period,
+            deadline: period,
+            run: budget,
+            priority: 50,
+            weight: WEIGHT_USUAL,
+            group: None,
+            resource: None,
+            hold: 0,
+        }
+    }
+
+    /// Does it reserve processor time?
+    #[inline]
+    pub fn has_budget(&self) -> bool {
+        self.work != Work::Service && self.algorithm != Algorithm::ProportionalShare
+    }
+
+    /// Its rank as far as that never changes. Explicit priorities come before those derived from times.
+    #[inline]
+    pub fn fixed_rank(&self) -> Rank {
+        let key = match self.algorithm {
+            Algorithm::FixedPriority | Algorithm::SporadicServer => {
+                (PRIORITY_MAX - self.priority).into()
+            }
+            Algorithm::RateMonotonic => self.period,
+            Algorithm::DeadlineMonotonic => self.deadline,
+            _ => 0,
+        };
+        Rank::new(self.algorithm.band(), key)
+    }
+
+    /// Refuses what the analysis does not cover.
+    pub fn check(&self) -> Result<(), &'static str> {
+        let require = |is_met: bool, problem| is_met.then_some(()).ok_or(problem);
+        let is_server = self.algorithm.is_server();
+        let is_cbs = self.algorithm == Algorithm::ConstantBandwidth;
+        require(
+            (PERIOD_MIN..=PERIOD_MAX).contains(&self.period),
+            "--period must be from 100us to 1s",
+        )?;
+        require(
+            self.deadline <= self.period,
+            "--deadline must not be longer than the period",
+        )?;
+        require(
+            !self.has_budget() || (BUDGET_MIN..=self.deadline).contains(&self.budget),
+            "--budget must be from 20us to the deadline",
+        )?;
+        require(
+            !is_server || self.deadline == self.period,
+            "cbs, sporadic and share take no --deadline",
+        )?;
+        require(
+            self.work != Work::Tenant || is_server,
+            "containers, virtual machines and tenants need cbs, sporadic or share",
+        )?;
+        require(
+            self.work != Work::Group || is_cbs && self.strictness == Strictness::Hard,
+            "a group must be a hard cbs task",
+        )?;
+        require(
+            self.group.is_none() || !is_cbs && self.has_budget(),
+            "cbs, share and services cannot be in a group",
+        )?;
+        let may_block = self.work == Work::Periodic
+            && self.group.is_none()
+            && !is_server
+            && self.algorithm != Algorithm::LeastLaxity;
+        require(
+            self.resource.is_none() || may_block,
+            "--lock and --call need fixed, rm, dm or edf, outside of groups",
+        )?;
+        require(
+            self.resource.is_some() == (self.hold > 0) && self.hold <= self.budget,
+            "--lock and --call go with a --hold within the budget",
+        )
+    }
+}

@@ -1,0 +1,109 @@
+//! Counting semaphores, and bounded mailboxes made of them.
+//!
+//! They have no owner, so nobody inherits a priority through them.
+
+use super::table::{THREADS, ThreadId, current};
+use super::threads::{park, unpark};
+use crate::base::fixed::{Queue, Vec};
+use crate::base::sync::IrqLock;
+use crate::limits::THREADS_MAX;
+use core::sync::atomic::{
+    AtomicIsize,
+    Ordering::{AcqRel, Relaxed},
+};
+
+pub struct Semaphore {
+    /// Below 0, it counts the threads that wait or are about to.
+    count: AtomicIsize,
+    waiting: IrqLock<Waiting>,
+}
+
+struct Waiting {
+    threads: Vec<ThreadId, THREADS_MAX>,
+    /// Units for threads that were not in the list yet.
+    early: usize,
+}
+
+impl Semaphore {
+    pub const fn new(count: usize) -> Self {
+        Self {
+            count: AtomicIsize::new(count as isize),
+            waiting: IrqLock::new(Waiting {
+                threads: Vec::new(),
+                early: 0,
+            }),
+        }
+    }
+
+    #[inline]
+    pub fn take(&self) {
+        if self.count.fetch_sub(1, AcqRel) <= 0 {
+            self.wait();
+        }
+    }
+
+    /// Wakes the waiting thread with the highest priority. Interrupt handlers may call it.
+    #[inline]
+    pub fn give(&self) {
+        if self.count.fetch_add(1, AcqRel) < 0 {
+            self.wake();
+        }
+    }
+
+    fn wait(&self) {
+        let own = current();
+        self.waiting.with(|waiting| match waiting.early {
+            0 => crate::invariant!(
+                waiting.threads.push(own).is_ok(),
+                "more waiters than threads"
+            ),
+            _ => waiting.early -= 1,
+        });
+        while self.waiting.with(|waiting| waiting.threads.contains(&own)) {
+            park();
+        }
+    }
+
+    fn wake(&self) {
+        let next = self.waiting.with(|Waiting { threads, early }| {
+            let first = (0..threads.len())
+                .min_by_key(|it| !THREADS[threads[*it].slot].priority.load(Relaxed));
+            *early += usize::from(first.is_none());
+            threads.remove(first?)
+        });
+        next.into_iter().for_each(unpark);
+    }
+}
+
+/// Senders wait while it is full, receivers while it is empty.
+pub struct Mailbox<T, const N: usize> {
+    messages: IrqLock<Queue<T, N>>,
+    free: Semaphore,
+    filled: Semaphore,
+}
+
+impl<T, const N: usize> Mailbox<T, N> {
+    pub const fn new() -> Self {
+        Self {
+            messages: IrqLock::new(Queue::new()),
+            free: Semaphore::new(N),
+            filled: Semaphore::new(0),
+        }
+    }
+
+    pub fn send(&self, message: T) {
+        self.free.take();
+        let kept = self.messages.with(|messages| messages.push(message));
+        crate::invariant!(kept.is_ok(), "a mailbox has lost a place");
+        self.filled.give();
+    }
+
+    pub fn receive(&self) -> T {
+        self.filled.take();
+        let Some(message) = self.messages.with(Queue::pop) else {
+            panic!("a mailbox has lost a message");
+        };
+        self.free.give();
+        message
+    }
+}

@@ -1,0 +1,299 @@
+//! Real-time tasks by name: admits them, and binds them to what they run.
+//!
+//! Limits: `REAL_TIME_TASKS_MAX` tasks, and the last `MISSES_KEPT` misses.
+//! Invariant: the tasks of each core pass every required check of the analysis.
+
+mod admission;
+mod commands;
+mod options;
+mod reports;
+
+use super::containers::Containers;
+use super::guests::Guests;
+use super::name::Name;
+use crate::base::log::Level;
+use crate::base::measurement::Visit;
+use crate::base::metric::Usage;
+use crate::base::tenant::Tenant;
+use crate::base::time::{Duration, Instant};
+use crate::limits::{CORES_MAX, THREADS_MAX};
+use crate::sched::real_time::spec::{Spec, Strictness};
+use crate::sched::real_time::task::{Miss, Statistics};
+use crate::sched::real_time::{self, CORE_TASKS_MAX, RealTimeCores, TaskId};
+use crate::storage::Storage;
+use crate::subsystem::{Around, Entry, Reply, Subsystem};
+use alloc::boxed::Box;
+use alloc::collections::VecDeque;
+use alloc::vec::Vec;
+
+limits! {
+    /// Real-time tasks of a node; each has a thread.
+    REAL_TIME_TASKS_MAX = 48;
+    /// Missed deadlines that are kept with their causes.
+    MISSES_KEPT = 64;
+}
+
+// Each core has an idle thread and a worker, and the kernel has some more.
+const _: () = assert!(REAL_TIME_TASKS_MAX + 2 * CORES_MAX + 16 <= THREADS_MAX);
+
+pub const ENTRY: Entry = Entry {
+    commands: &[commands::ROWS],
+    limits: &[OWN, real_time::OWN],
+    ..Entry::of(|_| {
+        Box::new(RealTime {
+            reserve_percent: 10,
+            ..RealTime::default()
+        })
+    })
+};
+
+/// Tasks do not wake the control loop when they miss; that would make them later.
+const COLLECT_EVERY: Duration = Duration::from_millis(250);
+
+counters! {
+    /// What became of real-time tasks.
+    pub struct Counters: "rt" {
+        /// Tasks and changes that passed admission.
+        admitted,
+        /// Tasks and changes that admission refused.
+        refused,
+        /// Deadlines that were missed.
+        misses,
+    }
+}
+
+/// Whose jobs a task runs. Names stay valid across restarts, which change the tenant.
+#[derive(Clone)]
+enum Client {
+    Tenant(Tenant),
+    Container(Name),
+    Guest(Name),
+}
+
+impl Client {
+    fn tenant(&self, around: &Around) -> Option<Tenant> {
+        match self {
+            Self::Tenant(tenant) => Some(*tenant),
+            Self::Guest(name) => around.get::<Guests>().tenant_of(name),
+            Self::Container(name) => {
+                let container = around
+                    .get::<Containers>()
+                    .listed()
+                    .find(|it| it.settings.name == *name)?;
+                Some(container.tenant()).filter(|it| *it != Tenant::KERNEL)
+            }
+        }
+    }
+}
+
+struct NamedTask {
+    name: Name,
+    id: TaskId,
+    spec: Spec,
+    client: Option<Client>,
+    tenant: Option<Tenant>,
+    /// As far as they are in the counters.
+    misses: u64,
+}
+
+/// It outlives the tasks that it names.
+struct NamedMiss {
+    miss: Miss,
+    task: Name,
+    cause: &'static str,
+    culprit: Name,
+}
+
+/// A run of `rt latency`.
+struct Probe {
+    task: TaskId,
+    until: Instant,
+    reply: Reply<Statistics>,
+}
+
+#[derive(Default)]
+pub struct RealTime {
+    tasks: Vec<NamedTask>,
+    is_isolated: [bool; CORES_MAX],
+    /// What admission leaves to ordinary threads on cores that are not isolated.
+    reserve_percent: u64,
+    misses: VecDeque<NamedMiss>,
+    probe: Option<Probe>,
+    collect_at: Instant,
+    counters: Counters,
+}
+
+fn cores(around: &Around) -> Result<&'static dyn RealTimeCores, &'static str> {
+    around
+        .machine
+        .real_time()
+        .ok_or("not available on a simulated machine")
+}
+
+impl RealTime {
+    fn named(&self, name: &str) -> Result<&NamedTask, &'static str> {
+        self.tasks
+            .iter()
+            .find(|it| it.name == *name)
+            .ok_or("no task has that name; see rt tasks")
+    }
+
+    fn on(&self, core: usize) -> impl Iterator<Item = &NamedTask> {
+        self.tasks.iter().filter(move |it| it.id.core == core)
+    }
+
+    fn at(&self, core: usize, index: usize) -> Option<&NamedTask> {
+        self.on(core).find(|it| it.id.index == index)
+    }
+
+    /// Misses name tasks by their places, so they are collected before a place becomes free.
+    fn delete(&mut self, id: TaskId, cores: &dyn RealTimeCores, around: &mut Around) {
+        self.collect(cores, around);
+        cores.delete(id);
+        self.collect_causes(id.core, cores);
+        self.tasks.retain(|it| it.id != id);
+        self.raise_io(around);
+        if self.probe.take_if(|it| it.task == id).is_some() {
+            // Only starting a load can fail.
+            let _ = cores.load(None);
+        }
+    }
+
+    fn follow_clients(&mut self, cores: &dyn RealTimeCores, around: &mut Around) {
+        let mut has_changed = false;
+        for task in &mut self.tasks {
+            let tenant = task.client.as_ref().and_then(|it| it.tenant(around));
+            if core::mem::replace(&mut task.tenant, tenant) != tenant {
+                cores.assign(task.id, tenant);
+                has_changed = true;
+            }
+        }
+        if has_changed {
+            self.raise_io(around);
+        }
+    }
+
+    fn raise_io(&self, around: &mut Around) {
+        // Most requests count as the kernel's, so raising those would raise nothing.
+        let urgent = self
+            .tasks
+            .iter()
+            .filter(|it| it.spec.has_budget() && it.tenant != Some(Tenant::KERNEL));
+        around.get_mut::<Storage>().queues.real_time_tenants =
+            urgent.filter_map(|it| it.tenant).collect();
+    }
+
+    /// Fetches misses from the cores. Returns a task whose thread has ended, if there is one.
+    fn collect(&mut self, cores: &dyn RealTimeCores, around: &Around) -> Option<TaskId> {
+        let mut ended = None;
+        for task in &mut self.tasks {
+            let Some(Statistics { misses, .. }) = cores.statistics(task.id) else {
+                ended = Some(task.id);
+                continue;
+            };
+            if task.misses == 0 && misses > 0 && task.spec.strictness == Strictness::Hard {
+                let text = format_args!("hard task {} missed a deadline; see rt misses", task.name);
+                around.note(Level::Error, "rt", text);
+            }
+            self.counters.misses += misses - core::mem::replace(&mut task.misses, misses);
+        }
+        (0..CORES_MAX).for_each(|core| self.collect_causes(core, cores));
+        ended
+    }
+
+    fn collect_causes(&mut self, core: usize, cores: &dyn RealTimeCores) {
+        for miss in core::iter::from_fn(|| cores.take_miss(core)).take(MISSES_KEPT) {
+            let Some(task) = self.at(core, miss.task) else {
+                continue;
+            };
+            let culprit = miss
+                .culprit
+                .or(task.spec.group)
+                .and_then(|it| self.at(core, it));
+            let cause = match culprit {
+                None => "late timer",
+                Some(it) if it.id == task.id => "overrun",
+                Some(_) if miss.culprit.is_none() => "group throttled",
+                Some(it)
+                    if it.spec.resource.is_some() && it.spec.resource == task.spec.resource =>
+                {
+                    "blocked"
+                }
+                Some(_) => "preempted",
+            };
+            let culprit = Name::cut_from(culprit.map_or("kernel", |it| &it.name));
+            let task = task.name.clone();
+            self.misses.truncate(MISSES_KEPT - 1);
+            self.misses.push_front(NamedMiss {
+                miss,
+                task,
+                cause,
+                culprit,
+            });
+        }
+    }
+
+    #[inline(never)]
+    fn step_tasks(&mut self, cores: &dyn RealTimeCores, around: &mut Around) {
+        let now = around.now();
+        self.follow_clients(cores, around);
+        if let Some(probe) = self
+            .probe
+            .as_ref()
+            .filter(|it| it.until <= now || it.reply.is_abandoned())
+        {
+            cores
+                .statistics(probe.task)
+                .into_iter()
+                .for_each(|it| probe.reply.offer(it));
+            self.delete(probe.task, cores, around);
+        }
+        if self.collect_at <= now {
+            self.collect_at = now + COLLECT_EVERY;
+            if let Some(ended) = self.collect(cores, around) {
+                around.note(
+                    Level::Error,
+                    "rt",
+                    format_args!("deleted a task because its job failed"),
+                );
+                self.delete(ended, cores, around);
+            }
+        }
+    }
+}
+
+impl Subsystem for RealTime {
+    fn step(&mut self, around: &mut Around) {
+        if !self.tasks.is_empty()
+            && let Ok(cores) = cores(around)
+        {
+            self.step_tasks(cores, around);
+        }
+    }
+
+    fn next_deadline(&self, _: &Around) -> Option<Instant> {
+        self.tasks.first()?;
+        Some(
+            self.probe
+                .iter()
+                .fold(self.collect_at, |at, probe| at.min(probe.until)),
+        )
+    }
+
+    fn visit_usages(&self, _: &Around, visit: &mut dyn FnMut(&Usage)) {
+        let fullest = self
+            .tasks
+            .iter()
+            .map(|it| self.on(it.id.core).count())
+            .max();
+        visit(&usage!(REAL_TIME_TASKS_MAX, used: self.tasks.len()));
+        visit(&usage!(CORE_TASKS_MAX, used: fullest.unwrap_or(0)));
+        visit(&usage!(MISSES_KEPT, used: self.misses.len()).ring());
+    }
+
+    fn visit_measurements(&self, _: &Around, visit: &mut Visit<'_>) {
+        if self.counters != Counters::default() {
+            self.counters.visit(&[], visit);
+        }
+    }
+}

@@ -1,0 +1,263 @@
+//! Real-time tasks on the real kernel.
+//!
+//! Where deadlines matter, the clock counts instructions, so a busy host makes nobody late.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use rayos_kernel::base::prng::Prng;
+use rayos_sim::hostile;
+use rayos_tests::lab::containers::{Node, compiled};
+use rayos_tests::lab::guest::Guest;
+use rayos_tests::report::Report;
+use rayos_tests::{form, poll};
+use serde_json::json;
+use xtask::deadline::Deadline;
+use xtask::qemu::devices::{Device, Role};
+use xtask::qemu::{Boot, Display, Shape};
+use xtask::workspace::Scratch;
+
+const WITHIN: Duration = Duration::from_secs(40);
+
+fn shape(cores: u32) -> Shape {
+    Shape::new(Boot::Pvh).display(Display::Absent).cores(cores)
+}
+
+/// An instruction takes 4 ns.
+fn boot_counting() -> Result<Guest> {
+    let mut guest = Guest::boot_plain(&shape(1).device(&["-icount", "shift=2,sleep=off"]))?;
+    guest.ask("rt reserve 1")?;
+    Ok(guest)
+}
+
+/// The number in the row whose first column has the name.
+fn number(report: &Report, table: &str, (key, name): (&str, &str), column: &str) -> Result<u64> {
+    let row = report.column(table, key)?.iter().position(|it| *it == name);
+    let values = report.column(table, column)?;
+    row.and_then(|row| values[row].as_u64())
+        .with_context(|| format!("no {column} of {name}: {report:?}"))
+}
+
+fn measured(report: &Report, name: &str, column: &str) -> Result<u64> {
+    number(report, "measured", ("name", name), column)
+}
+
+/// Waits until a figure of a task has reached a value.
+pub fn reach(guest: &mut Guest, name: &str, column: &str, least: u64) -> Result<Report> {
+    poll::until(&format!("{least} {column} of {name}"), WITHIN, || {
+        let report = guest.ask("rt tasks")?;
+        Ok((measured(&report, name, column)? >= least).then_some(report))
+    })
+}
+
+/// Runs tasks until the last one has finished so many jobs. Only those named `late...` miss deadlines.
+fn run(guest: &mut Guest, tasks: &[impl AsRef<str>], jobs: u64) -> Result<Report> {
+    let tasks: Vec<_> = tasks
+        .iter()
+        .filter_map(|it| it.as_ref().split_once(' '))
+        .collect();
+    for (name, options) in &tasks {
+        guest.ask(&format!("rt create {name} {options}"))?;
+    }
+    let report = reach(guest, tasks[tasks.len() - 1].0, "jobs", jobs)?;
+    for (name, _) in tasks.iter().rev() {
+        guest.ask(&format!("rt delete {name}"))?;
+    }
+    for (name, _) in tasks.iter().filter(|it| it.1 != "--service") {
+        let has_missed = measured(&report, name, "misses")? > 0;
+        ensure!(
+            has_missed == name.starts_with("late"),
+            "{name} of {tasks:?}: {report:?}\n{}",
+            guest.attempt("rt misses")?.1
+        );
+    }
+    Ok(report)
+}
+
+/// The rest of the core is for the shell. Each job leaves 50 us of its budget for the scheduler.
+#[test]
+fn random_sets_that_reserve_98_percent_miss_nothing_under_edf() -> Result<()> {
+    let mut guest = boot_counting()?;
+    for seed in 0..if form::is_long() { 60 } else { 12 } {
+        let mut prng = Prng::new(seed);
+        let weights: Vec<_> = (0..2 + prng.below(7))
+            .map(|_| 10 + prng.below(40))
+            .collect();
+        let tasks = weights.iter().enumerate().map(|(index, weight)| {
+            let period = 4_000 + prng.below(8_000);
+            let budget = period * 98 * weight / 100 / weights.iter().sum::<u64>();
+            format!(
+                "t{index} --policy edf --period {period}us --budget {budget}us --run {}us",
+                budget - 50
+            )
+        });
+        run(&mut guest, &tasks.collect::<Vec<_>>(), 40)?;
+    }
+    guest.is_well()
+}
+
+#[test]
+fn all_policies_share_a_core_and_overruns_harm_nobody() -> Result<()> {
+    let mut guest = boot_counting()?;
+    let tasks = [
+        "late-cbs --budget 1ms --period 5ms --run forever",
+        "late-sporadic --policy sporadic --budget 1ms --run forever",
+        "late-firm --policy edf --firm --budget 200us --run 1ms",
+        "late-soft --policy rm --soft --budget 1ms --period 101ms --deadline 1ms",
+        "server --group --budget 400us --period 2ms",
+        "member --in server --policy edf --budget 1ms --period 13ms",
+        "late-member --in server --policy edf --budget 1ms --period 17ms --run forever",
+        "fixed --policy fixed --budget 1ms --period 19ms",
+        "rm --policy rm --budget 1ms --period 31ms",
+        "dm --policy dm --budget 1ms --period 47ms --deadline 23ms",
+        "share --policy share",
+        "llf --policy llf --budget 1ms --period 11ms",
+    ];
+    let report = run(&mut guest, &tasks, 40)?;
+    let periods = measured(&report, "late-cbs", "misses")?;
+    ensure!(
+        (measured(&report, "late-cbs", "cpu_ns")? / 1_000_000).abs_diff(periods) <= 2,
+        "{report:?}"
+    );
+    ensure!(measured(&report, "share", "cpu_ns")? > 0);
+    let misses = guest.attempt("rt misses")?.1;
+    ensure!(
+        misses.contains(r#""late-firm","overrun""#)
+            && misses.contains(r#""late-soft","preempted""#),
+        "{misses}"
+    );
+    Ok(())
+}
+
+/// Without inheritance, the 6 ms of the middle task would make the high one miss.
+#[test]
+fn inversion_lasts_one_critical_section_through_locks_and_messages() -> Result<()> {
+    let mut guest = boot_counting()?;
+    for resource in ["--lock 1", "--call service"] {
+        let tasks = [
+            "service --service",
+            &format!("low --policy rm --budget 3ms --period 17ms --hold 2ms {resource}"),
+            "middle --policy rm --budget 6ms --period 13ms",
+            &format!("high --policy rm --budget 500us --period 3100us --hold 100us {resource}"),
+        ];
+        let longest = measured(&run(&mut guest, &tasks, 300)?, "high", "max_response_ns")?;
+        println!("{resource}: the longest response took {longest} ns");
+        ensure!((1_500_000..=2_500_000).contains(&longest));
+    }
+    Ok(())
+}
+
+#[test]
+fn ordinary_threads_leave_an_isolated_core_and_come_back() -> Result<()> {
+    let mut guest = Guest::boot_plain(&shape(2))?;
+    let expect_watchdog = |guest: &mut Guest, core| {
+        poll::until("the watchdog's move", WITHIN, || {
+            let threads = guest.ask("threads")?;
+            Ok((number(&threads, "threads", ("name", "watchdog"), "core")? == core).then_some(()))
+        })
+    };
+    guest.ask("selftest preemption 2")?;
+    for _ in 0..20 {
+        for line in [
+            "isolate 1",
+            "create full --policy edf --budget 10ms",
+            "delete full",
+            "isolate 1 off",
+        ] {
+            guest.ask(&format!("rt {line}"))?;
+        }
+    }
+    guest.ask("rt isolate 1")?;
+    guest.ask("rt create full --budget 10ms --run forever")?;
+    ensure!(guest.ask("selftest jobs 1")?.number("jobs", "passed")? > 0);
+    expect_watchdog(&mut guest, 0)?;
+    guest.ask("rt delete full")?;
+    guest.ask("rt isolate 1 off")?;
+    expect_watchdog(&mut guest, 1)?;
+    ensure!(guest.ask("selftest")?.number("self test", "failed")? == 0);
+    Ok(())
+}
+
+#[test]
+fn a_task_whose_job_panics_is_deleted_and_a_full_core_refuses() -> Result<()> {
+    let mut guest = Guest::boot_plain(&shape(1).setting("debug=1"))?;
+    guest.ask("rt create jobs --tenant 0 --budget 5ms")?;
+    guest.attempt("debug job")?;
+    poll::until("the end of the task", WITHIN, || {
+        Ok(guest
+            .ask("rt tasks")?
+            .column("tasks", "name")?
+            .is_empty()
+            .then_some(()))
+    })?;
+    ensure!(guest.ask("selftest jobs 1")?.number("jobs", "passed")? > 0);
+    for index in 0..32 {
+        guest.ask(&format!("rt create t{index} --service"))?;
+    }
+    ensure!(
+        guest
+            .attempt("rt create more --service")?
+            .1
+            .contains("too many")
+    );
+    Ok(())
+}
+
+#[test]
+fn a_container_runs_in_its_task_across_restarts_and_outlives_it() -> Result<()> {
+    let scratch = Scratch::new()?;
+    let mut node = Node::boot_compiled(&[compiled(
+        &scratch,
+        "spin",
+        &hostile::module("(loop (br 0))"),
+    )?])?;
+    node.guest
+        .ask("rt create task --container spin --budget 2ms")?;
+    node.run("spin", "spin", "")?;
+    reach(&mut node.guest, "task", "throttled", 20)?;
+    node.guest.ask("containers restart spin")?;
+    let before = measured(&node.guest.ask("rt tasks")?, "task", "throttled")?;
+    reach(&mut node.guest, "task", "throttled", before + 20)?;
+    node.guest.ask("rt delete task")?;
+    let before = node
+        .cell("spin", "busy_ns")?
+        .as_u64()
+        .map(|it| it + 200_000_000);
+    poll::until("more slices", WITHIN, || {
+        Ok((node.cell("spin", "busy_ns")?.as_u64() > before).then_some(()))
+    })
+}
+
+/// The disk follows the host's clock, so this compares medians. The simulator checks each request.
+#[test]
+fn reads_of_a_real_time_tenant_overtake_a_flood() -> Result<()> {
+    let scratch = Scratch::new()?;
+    let image = scratch.path().join("disk.img");
+    std::fs::File::create(&image)?.set_len(256 << 20)?;
+    let mut guest = Guest::boot_plain(&shape(1).virtio(Device::new("disk0", Role::Disk(image))))?;
+    let slow = json!({
+        "id": "disk0/virtio-backend", "iops": 200, "iops_rd": 0, "iops_wr": 0, "bps": 0, "bps_rd": 0, "bps_wr": 0
+    });
+    let machine = guest.session.machine().context("no machine")?;
+    machine
+        .qmp()
+        .execute("block_set_io_throttle", slow, Deadline::after(WITHIN))?;
+    for line in [
+        "io depth disk0 2",
+        "cap standing tenant-1 disk_r",
+        "rt create reader --tenant 1 --budget 1ms",
+        "device load start 1 block 100KB 2",
+        "disk bench disk0 2 randread-4k 32",
+    ] {
+        guest.ask(line)?;
+    }
+    let stats = guest.ask("io stats")?;
+    let of = |kind, column| number(&stats, "latency", ("kind", kind), column);
+    let (urgent, all) = (of("real-time", "p50_us")?, of("reads", "p50_us")?);
+    println!(
+        "real time: median {urgent} us, longest {} us; all: median {all} us",
+        of("real-time", "longest_us")?
+    );
+    ensure!(3 * urgent < all);
+    Ok(())
+}
