@@ -17,6 +17,7 @@ use crate::workspace;
 /// Packages that name the newest kernel for virtual machines: Debian's, then Ubuntu's.
 const KERNEL_PACKAGES: &[&str] = &["linux-image-cloud-amd64", "linux-image-virtual"];
 const GENERIC_PACKAGES: &[&str] = &["linux-image-amd64"];
+const REAL_TIME_PACKAGES: &[&str] = &["linux-image-rt-amd64"];
 const KERNEL_PREFIX: &str = "vmlinuz-";
 pub const BUSYBOX: &str = "/bin/busybox";
 const ANSWER_WITHIN: Duration = Duration::from_secs(60);
@@ -284,17 +285,32 @@ pub fn fetch_kernel() -> anyhow::Result<()> {
 
 /// The distribution's kernel for all hardware and its version; it is fetched at its first use.
 pub fn generic_kernel() -> anyhow::Result<(PathBuf, String)> {
-    let place = directory().join("generic");
+    other_kernel(
+        "generic",
+        GENERIC_PACKAGES,
+        &[GUEST_MODULES, GRAPHICS_MODULES].concat(),
+    )
+}
+
+/// The same for its kernel with PREEMPT_RT.
+pub fn real_time_kernel(modules: &[&str]) -> anyhow::Result<(PathBuf, String)> {
+    other_kernel("real-time", REAL_TIME_PACKAGES, modules)
+}
+
+fn other_kernel(
+    name: &str,
+    packages: &[&str],
+    modules: &[&str],
+) -> anyhow::Result<(PathBuf, String)> {
+    let place = directory().join(name);
     let kept = || find(&place, |name| name.starts_with(KERNEL_PREFIX));
     if kept().is_none() {
-        fetch(
-            GENERIC_PACKAGES,
-            &place,
-            &[GUEST_MODULES, GRAPHICS_MODULES].concat(),
-        )?;
+        fetch(packages, &place, modules)?;
     }
     let version = kept().and_then(|kernel| version_of(&kernel));
-    kept().zip(version).context("the generic kernel is missing")
+    kept()
+        .zip(version)
+        .with_context(|| format!("the {name} kernel is missing"))
 }
 
 fn fetch(packages: &[&str], place: &Path, modules: &[&str]) -> anyhow::Result<()> {

@@ -13,6 +13,7 @@ mod mesh;
 mod net;
 mod quantity;
 mod raft;
+mod real_time;
 mod runs;
 mod statistics;
 mod work;
@@ -39,6 +40,10 @@ pub struct Options {
     /// For `work`: the executable or the settings to compare with
     #[arg(long, value_name = "KERNEL|SETTINGS", required_if_eq("name", "work"))]
     against: Option<String>,
+
+    /// For `rt`: how long each run measures the latency
+    #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=3000))]
+    seconds: u32,
 
     /// Print one JSON document
     #[arg(long)]
@@ -67,6 +72,8 @@ enum Name {
     Raft,
     /// Notary: entries of four nodes beside writes of their replicated store
     Bft,
+    /// Real time: wake-up latency under load and Thread-Metric beside Linux with PREEMPT_RT
+    Rt,
     /// Instructions that boot, network and disk cost, beside another kernel or other settings
     Work,
 }
@@ -84,6 +91,7 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
         Name::Net => net::bench()?,
         Name::Raft => raft::bench()?,
         Name::Bft => raft::notary::bench()?,
+        Name::Rt => real_time::bench(options.seconds)?,
         Name::Work => work::bench(options.against.as_deref().unwrap_or_default())?,
     };
     let results = bench.run(options.runs)?;

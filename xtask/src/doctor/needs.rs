@@ -347,6 +347,7 @@ pub static NEEDS: &[Need] = &[
         remedy: |system| system.packages(&["wrk"]),
     },
     program! { "wasm-opt" from "binaryen", Tests: "prepares programs for live migration" },
+    program! { "cyclictest" from "rt-tests", Benchmarks: "measures the Linux guest's wake-up latency" },
     program! { "fio" from "fio", Benchmarks: "reads and writes the Linux guest's disk" },
     Need {
         name: "etcd",

@@ -1,0 +1,273 @@
+//! `bench rt`: wake-up latency and Thread-Metric beside Linux with PREEMPT_RT.
+
+use std::cell::RefCell;
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::rc::Rc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::Duration;
+
+use anyhow::{Context, Result, anyhow, ensure};
+
+use super::comparison::{Bench, Comparison, Contender, Sample};
+use super::disk::image::Image;
+use super::guest::{Guest, cell, table};
+use super::net::guest::{GUEST, PREFIX, network, shape};
+use super::quantity::{Promise, Unit};
+use crate::examples::succeed;
+use crate::linux;
+use crate::namespace::Namespace;
+use crate::qemu::Shape;
+use crate::qemu::devices::{Device, Role};
+use crate::workspace::{self, Scratch};
+
+/// An instruction takes 4 ns, about what it takes the emulator.
+const CLOCK: [&str; 2] = ["-icount", "shift=2,sleep=on"];
+const WITHIN: Duration = Duration::from_secs(60);
+const READS_PER_S: u64 = 1000;
+const TEST_MS: u32 = 50;
+/// As `rt bench` names them, in the order of `guest.c`.
+const TESTS: [&str; 8] = [
+    "basic",
+    "cooperative",
+    "preemptive",
+    "interrupt",
+    "interrupt-preemption",
+    "message",
+    "synchronization",
+    "memory",
+];
+
+const READY: &str = "ready for a line";
+const INIT: &str = r#"#!/bin/busybox sh
+/bin/busybox --install -s /bin
+mkdir -p /proc /dev /sys
+mount -t proc none /proc
+mount -t sysfs none /sys
+mount -t devtmpfs none /dev
+mkdir /dev/shm
+MODULES
+ip addr add $address dev eth0
+ip link set eth0 up
+echo -1 >/proc/sys/kernel/sched_rt_runtime_us
+/guest echo
+stty -echo
+latency() {
+  /guest processor & loads=$!
+  /guest heap & loads="$loads $!"
+  /guest disk $2 & loads="$loads $!"
+  read before rest </sys/block/vda/stat
+  /usr/bin/cyclictest --mlockall --priority=99 --interval=1000 --nsecs --quiet --duration=$1
+  read after rest </sys/block/vda/stat
+  echo "Reads: $((after - before))"
+  kill $loads
+}
+while echo 'ready for a line' && read line; do $line; done
+"#;
+
+/// A guest with its network and its disk, which outlive it.
+struct Party {
+    guest: Guest,
+    namespace: Namespace,
+    _image: Image,
+    /// Of the last run, in seconds.
+    average: Option<f64>,
+}
+
+pub fn bench(seconds: u32) -> Result<Bench> {
+    let modules = [linux::NETWORK_MODULES, &["virtio_blk"]].concat();
+    let (kernel, version) = linux::real_time_kernel(&modules)?;
+    let initramfs = make_initramfs(&version, &modules)?;
+    let ours = Party::boot("rt-rayos.img", |shape| {
+        Guest::boot_rayos(shape.setting(&format!("ip={GUEST}/{PREFIX} services=echo")))
+    })?;
+    let peer = Party::boot("rt-linux.img", |shape| {
+        let settings =
+            format!("net.ifnames=0 mitigations=off cryptomgr.notests address={GUEST}/{PREFIX}");
+        Guest::boot_linux(shape.setting(&settings), &kernel, &initramfs, READY)
+    })?;
+    let compare = |conditions: &str, unit, promise, measure: Measure| Comparison {
+        conditions: conditions.to_string(),
+        ours: contender("RayOS".to_string(), ours.clone(), measure.clone()),
+        peer: contender(format!("Linux {version}"), peer.clone(), measure),
+        unit,
+        promise,
+    };
+    let half = Promise::AtMost(0.5);
+    let mut comparisons = vec![
+        compare(
+            "latency, maximum",
+            Unit::Time,
+            half,
+            Rc::new(move |it| it.latency(seconds)),
+        ),
+        compare(
+            "latency, average",
+            Unit::Time,
+            half,
+            Rc::new(|it| it.average.take().context("the run failed")),
+        ),
+    ];
+    comparisons.extend(TESTS.iter().enumerate().map(|(test, name)| {
+        compare(
+            name,
+            Unit::PerSecond("operations"),
+            Promise::Nothing,
+            Rc::new(move |it| it.thread_metric(test)),
+        )
+    }));
+    let notes = vec![
+        "One core whose clock counts instructions, 4 ns each: the host's load does not count, and neither do caches. RayOS runs kernel threads, Linux a process.".to_string(),
+        format!("Latency: `rt latency` and cyclictest wake every millisecond at priority 99, for {seconds} s a run. Meanwhile one thread computes, one allocates and fills memory, the disk is read up to {READS_PER_S} times a second, and this host keeps a TCP echo busy. The column max has the worst of all runs."),
+        format!("Thread-Metric: {TEST_MS} ms a test. On Linux, signals stand in for interrupts."),
+    ];
+    Ok(Bench {
+        name: "rt",
+        notes,
+        comparisons,
+    })
+}
+
+type Measure = Rc<dyn Fn(&mut Party) -> Result<f64>>;
+
+fn contender(name: String, party: Rc<RefCell<Party>>, measure: Measure) -> Contender {
+    let measure = Box::new(move || {
+        let mut party = party.borrow_mut();
+        party.guest.resume()?;
+        let value = measure(&mut party);
+        party.guest.pause()?;
+        Ok(Sample {
+            value: value?,
+            command_line: party.guest.command_line().to_string(),
+        })
+    });
+    Contender { name, measure }
+}
+
+impl Party {
+    fn boot(disk: &str, boot: impl FnOnce(Shape) -> Result<Guest>) -> Result<Rc<RefCell<Self>>> {
+        let namespace = network()?;
+        let image = Image::make(&workspace::cache().join("bench-disks"), disk, 18)?;
+        let disk = Device::new("disk0", Role::Disk(image.path().to_path_buf()));
+        let mut guest = boot(shape(&namespace).virtio(disk).device(&CLOCK))?;
+        guest.pause()?;
+        Ok(Rc::new(RefCell::new(Self {
+            guest,
+            namespace,
+            _image: image,
+            average: None,
+        })))
+    }
+
+    /// Returns the maximum, and keeps the average.
+    fn latency(&mut self, seconds: u32) -> Result<f64> {
+        let stream = self
+            .namespace
+            .within(|| TcpStream::connect_timeout(&(GUEST, 7).into(), WITHIN))??;
+        let is_over = AtomicBool::new(false);
+        let (figures, echoed) = std::thread::scope(|scope| {
+            let traffic = scope.spawn(|| keep_busy(stream, &is_over));
+            let figures = self.wake_often(seconds);
+            is_over.store(true, Relaxed);
+            (figures, traffic.join())
+        });
+        let ([max, average, reads], echoed) = (
+            figures?,
+            echoed.map_err(|_| anyhow!("the traffic failed"))??,
+        );
+        eprintln!(
+            "maximum {max} ns, average {average} ns, beside {reads} disk reads and {echoed} echoed bytes"
+        );
+        ensure!(reads > 0.0 && echoed > 0, "a load did not run");
+        self.average = Some(average / 1e9);
+        Ok(max / 1e9)
+    }
+
+    /// The maximum and the average in nanoseconds, and the number of disk reads.
+    fn wake_often(&mut self, seconds: u32) -> Result<[f64; 3]> {
+        let within = WITHIN + Duration::from_secs(20) * seconds;
+        if !self.guest.is_rayos() {
+            let said = self.guest.tell_linux(
+                &format!("latency {seconds} {READS_PER_S}"),
+                READY,
+                within,
+            )?;
+            return Ok([
+                after(&said, "Max:")?,
+                after(&said, "Avg:")?,
+                after(&said, "Reads:")?,
+            ]);
+        }
+        let mut ask = |line: &str| self.guest.ask_rayos(line, within);
+        ask(&format!(
+            "device load start 0 block {} 3600",
+            READS_PER_S * 4096
+        ))?;
+        let latency = ask(&format!("rt latency --load --for {seconds}s"))?;
+        let loads = ask("device load")?;
+        ask("device load stop 0")?;
+        let field = |key: &str| table(&latency, "latency")?["fields"][key].as_f64();
+        let reads = || cell(table(&loads, "loads")?, ("device", "block"), "done")?.as_f64();
+        let figures = || Some([field("max_ns")?, field("average_ns")?, reads()?]);
+        figures().with_context(|| format!("unexpected answers: {latency} {loads}"))
+    }
+
+    fn thread_metric(&mut self, test: usize) -> Result<f64> {
+        if !self.guest.is_rayos() {
+            return after(
+                &self
+                    .guest
+                    .tell_linux(&format!("/guest test {test} {TEST_MS}"), READY, WITHIN)?,
+                "Rate:",
+            );
+        }
+        let name = TESTS[test];
+        let document = self
+            .guest
+            .ask_rayos(&format!("rt bench {TEST_MS} {name}"), WITHIN)?;
+        let rate = table(&document, "thread-metric")
+            .and_then(|it| cell(it, ("test", name), "operations_per_s")?.as_f64());
+        rate.with_context(|| format!("unexpected answer: {document}"))
+    }
+}
+
+/// Returns how many bytes came back.
+fn keep_busy(mut stream: TcpStream, is_over: &AtomicBool) -> Result<usize> {
+    stream.set_read_timeout(Some(WITHIN))?;
+    stream.set_nodelay(true)?;
+    let (mut block, mut echoed) = ([0; 8192], 0);
+    while !is_over.load(Relaxed) {
+        stream.write_all(&block)?;
+        stream.read_exact(&mut block)?;
+        echoed += block.len();
+    }
+    Ok(echoed)
+}
+
+fn after(text: &str, label: &str) -> Result<f64> {
+    let number = text
+        .rsplit_once(label)
+        .and_then(|(_, rest)| rest.split_whitespace().next()?.parse().ok());
+    number.with_context(|| format!("no {label} in {text:?}"))
+}
+
+fn make_initramfs(version: &str, modules: &[&str]) -> Result<PathBuf> {
+    let scratch = Scratch::new().context("cannot create a temporary directory")?;
+    let root = scratch.path();
+    linux::take(root, Path::new(linux::BUSYBOX))?;
+    linux::take_with_libraries(root, Path::new("/usr/bin/cyclictest"))?;
+    linux::take_modules(root, version, modules)?;
+    let source = workspace::root().join("xtask/src/bench/real_time/guest.c");
+    succeed(
+        Command::new("cc")
+            .args(["-O2", "-funroll-loops", "-static", "-pthread", "-o"])
+            .args([root.join("guest"), source]),
+    )?;
+    linux::write_program(
+        &root.join("init"),
+        &INIT.replace("MODULES", &linux::load_modules(modules)),
+    )?;
+    linux::pack(root, "initramfs-rt")
+}
