@@ -368,6 +368,7 @@ pub static NEEDS: &[Need] = &[
         },
         remedy: |system| system.packages(&["python3-boto3"]),
     },
+    program! { "cyclictest" from "rt-tests", Benchmarks: "measures the Linux guest's wake-up latency" },
     Need {
         name: "etcd",
         purposes: &[Purpose::Benchmarks],
