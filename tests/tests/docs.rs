@@ -372,18 +372,9 @@ fn rows(document: &Document, heading: &str) -> Vec<Vec<String>> {
 fn the_list_of_dependencies_is_the_one_of_cargo() {
     let page = Document::read("docs/dependencies.md");
     let mut problems = Vec::new();
-    for folder in [
-        "crates/kernel",
-        "crates/compiler",
-        "crates/guest",
-        "crates/image",
-        "crates/sim",
-        "crates/symbols",
-        "crates/tls",
-        "xtask",
-        "xtask/checks",
-        "tests",
-    ] {
+    let folders = "crates/kernel crates/allocators crates/compiler crates/guest crates/image crates/sim \
+        crates/symbols crates/tls xtask xtask/checks tests";
+    for folder in folders.split(' ') {
         let manifest = std::fs::read_to_string(workspace::root().join(folder).join("Cargo.toml"));
         let used = external_crates(&manifest.unwrap());
         let rows = rows(&page, &format!("## {folder}"));

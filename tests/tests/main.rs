@@ -20,6 +20,7 @@ mod hotplug;
 mod http;
 mod images;
 mod laboratory;
+mod memory;
 mod mesh;
 mod mesh_pressure;
 mod mesh_tls;

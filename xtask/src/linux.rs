@@ -85,6 +85,9 @@ pub const DISK_MODULES: &[&str] = &[
     "virtio_blk",
 ];
 
+/// Swap in compressed memory.
+pub const ZRAM_MODULES: &[&str] = &["lz4_compress", "lz4", "zsmalloc", "zram"];
+
 /// Bridges and VLANs.
 pub const SWITCH_MODULES: &[&str] = &["llc", "stp", "bridge", "garp", "mrp", "8021q"];
 
@@ -284,17 +287,30 @@ pub fn fetch_kernel() -> anyhow::Result<()> {
 
 /// The distribution's kernel for all hardware and its version; it is fetched at its first use.
 pub fn generic_kernel() -> anyhow::Result<(PathBuf, String)> {
-    let place = directory().join("generic");
+    kernel_with(
+        "generic",
+        GENERIC_PACKAGES,
+        &[GUEST_MODULES, GRAPHICS_MODULES].concat(),
+    )
+}
+
+/// The same for the kernel for virtual machines, with `ZRAM_MODULES`.
+pub fn zram_kernel() -> anyhow::Result<(PathBuf, String)> {
+    kernel_with("zram", KERNEL_PACKAGES, ZRAM_MODULES)
+}
+
+fn kernel_with(
+    name: &str,
+    packages: &[&str],
+    modules: &[&str],
+) -> anyhow::Result<(PathBuf, String)> {
+    let place = directory().join(name);
     let kept = || find(&place, |name| name.starts_with(KERNEL_PREFIX));
     if kept().is_none() {
-        fetch(
-            GENERIC_PACKAGES,
-            &place,
-            &[GUEST_MODULES, GRAPHICS_MODULES].concat(),
-        )?;
+        fetch(packages, &place, modules)?;
     }
     let version = kept().and_then(|kernel| version_of(&kernel));
-    kept().zip(version).context("the generic kernel is missing")
+    kept().zip(version).context("the kernel is missing")
 }
 
 fn fetch(packages: &[&str], place: &Path, modules: &[&str]) -> anyhow::Result<()> {

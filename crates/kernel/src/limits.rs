@@ -52,8 +52,8 @@ limits! {
     LARGE_STACK_BYTES = 192 * 1024;
     /// Stacks: one for each thread, and five for each core's exceptions and start.
     STACK_SLOTS_MAX = THREADS_MAX + 5 * CORES_MAX;
-    /// Bytes of the heap: a quarter of the memory, but 30 MiB where that is no more than 2/5.
-    HEAP_BYTES_MAX = 1 << 30;
+    /// Bytes of the heap, which grows as long as the machine has free memory.
+    HEAP_BYTES_MAX = 64 << 30;
     /// Compiled programs that a setting allows; the node's own compiler serves all others.
     NATIVE_PROGRAMS_MAX = 24;
     /// Areas for programs: memory, stack and code of 128 containers, and some more.

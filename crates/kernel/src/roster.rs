@@ -1,7 +1,7 @@
 //! The subsystems, in the order of their work; each may use those before it.
 
 use crate::subsystem::Entry;
-use crate::workloads::{compiler, containers, guests, load, schedule};
+use crate::workloads::{compiler, containers, guests, load, reclaim, schedule};
 use crate::{
     api, certificates, cluster, mesh, net, observe, outbound, resilience, security, storage,
 };
@@ -16,6 +16,7 @@ pub static ROSTER: &[Entry] = &[
     outbound::ENTRY,
     cluster::ENTRY,
     guests::ENTRY,
+    reclaim::ENTRY,
     cluster::database::ENTRY,
     cluster::notary::ENTRY,
     cluster::overlays::ENTRY,

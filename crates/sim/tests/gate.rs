@@ -166,6 +166,8 @@ fn every_look_succeeds_for_who_holds_nothing() {
         "dhcp history",
         "history",
         "profile",
+        "mem pools",
+        "mem frag",
         "lb show",
         "mesh show",
         "schedule why",

@@ -53,6 +53,14 @@ impl Node {
         settings: &str,
         files: &[PathBuf],
     ) -> anyhow::Result<Node> {
+        Node::boot_shaped(engine, files, |shape| shape.setting(settings))
+    }
+
+    pub fn boot_shaped(
+        engine: &'static str,
+        files: &[PathBuf],
+        change: impl FnOnce(Shape) -> Shape,
+    ) -> anyhow::Result<Node> {
         let lab = Lab::new()?;
         let disk = lab.scratch().path().join("disk.img");
         File::create(&disk)?.set_len(256 << 20)?;
@@ -60,8 +68,9 @@ impl Node {
             .shape()
             .display(Display::Absent)
             .memory_mib(512)
-            .setting(&format!("token={TOKEN} {settings}"))
+            .setting(&format!("token={TOKEN}"))
             .virtio(Device::new("disk0", Role::Disk(disk)));
+        let shape = change(shape);
         let mut guest = Guest::boot(&shape)?;
         guest.lay_out()?;
         guest.expect_reachable(&lab, GUEST.into())?;

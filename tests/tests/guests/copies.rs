@@ -106,6 +106,7 @@ fn a_web_server_is_cloned_saved_and_moved_with_its_disk_and_connections() -> Res
     first.refuses("storage delete web", "stop it first")?;
     // It leaves neither its name nor its volume in the way of the next.
     first.refuses("vm clone web copy net=absent", "has that name")?;
+    first.all(&["compress level fast", "compress run"])?;
     for host in 10..13 {
         let begun = Instant::now();
         first.ask(&format!("vm clone web copy mac=0200000000{host:02x}"))?;
@@ -132,6 +133,7 @@ fn a_web_server_is_cloned_saved_and_moved_with_its_disk_and_connections() -> Res
     ])?;
     first.refuses("vm migrate web 2", "already")?;
     second.ask("storage delete web")?;
+    first.ask("compress run")?;
     client.follow(&mut first, 2)?;
     first.expect_nothing_left()?;
     second.expect("scalability policies web", "deny GPU")?;

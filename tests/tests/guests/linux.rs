@@ -29,6 +29,7 @@ fn a_stock_linux_boots_answers_and_leaves_nothing() -> Result<()> {
     fetch_and_ping(&mut node, "two")?;
     node.all(&["vm kill two", "vm balloon one 112M"])?;
     node.expect("vm stats one", &format!("\"reserved_bytes\":{}", 112 << 20))?;
+    compress(&mut node)?;
     if form::is_long() {
         node.all(&[
             "vm snapshot one saved",
@@ -43,6 +44,28 @@ fn a_stock_linux_boots_answers_and_leaves_nothing() -> Result<()> {
     node.ask("vm stop one")?;
     node.expect("vm list", "powered off")?;
     node.expect_nothing_left()
+}
+
+/// All that follows in the test runs on pages that were moved or compressed.
+fn compress(node: &mut Node) -> Result<()> {
+    let level = std::env::var("RAYOS_LEVEL").unwrap_or("fast".into());
+    node.ask("vm type one 'md5sum /bin/busybox >/sum; echo summed $?'")?;
+    node.printed("one", "summed 0")?;
+    node.all(&["vm pause one", &format!("compress level {level}")])?;
+    let (run, status) = (node.ask("compress run")?, node.ask("compress")?);
+    let saved = status.number("compression", "original_bytes")?
+        - status.number("compression", "pool_bytes")?;
+    let percent = 100 * saved / (4096 * run.number("pages", "seen")?);
+    println!(
+        "{percent}% saved: {:?} {}",
+        run.fields("pages")?,
+        node.attempt("compress stats")?.1
+    );
+    ensure!(percent >= 40);
+    node.ask("vm resume one")?;
+    ensure!(node.ask("mem defrag")?.number("pages", "moved")? > 0);
+    node.ask("vm type one 'md5sum -c /sum; echo intact $?'")?;
+    node.printed("one", "intact 0").map(drop)
 }
 
 /// The guest has an address of its own in the network that the node is in.

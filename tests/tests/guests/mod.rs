@@ -138,7 +138,7 @@ impl Node {
 
     /// No machine holds memory or a place at the network.
     fn expect_nothing_left(&mut self) -> Result<()> {
-        self.expect("mem", "\"programs_bytes\":0,")?;
+        self.expect("mem", "\"programs_bytes\":0,\"compressed_bytes\":0,")?;
         let held = [
             "STATIONS_MAX",
             "GPU_TENANT_BYTES",

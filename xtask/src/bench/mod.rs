@@ -9,6 +9,7 @@ mod guest;
 mod host;
 mod keys;
 mod machines;
+mod memory;
 mod mesh;
 mod net;
 mod quantity;
@@ -20,6 +21,7 @@ mod work;
 use std::process::ExitCode;
 
 pub use comparison::{Bench, Comparison, Contender};
+pub use memory::{PAGES_SOURCE, pages_checked};
 pub use net::linux_guest::with_servers;
 
 use crate::doctor::{self, Purpose};
@@ -47,8 +49,12 @@ pub struct Options {
 
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
 enum Name {
+    /// Allocators: recorded calls of the heap, replayed on this host beside four other allocators
+    Allocators,
     /// Boot time: from starting QEMU to the prompt
     Boot,
+    /// Memory compression: 400 MiB of programs in 256 MiB, beside zram
+    Compress,
     /// Containers: cold start, requests, CoreMark and memory beside Wasmtime and native processes
     Containers,
     /// Disk: sequential, random and synchronous reads and writes
@@ -74,7 +80,9 @@ enum Name {
 pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
     doctor::provide(&[Purpose::Benchmarks])?;
     let bench = match options.name {
+        Name::Allocators => return memory::allocators::command(),
         Name::Boot => boot::bench()?,
+        Name::Compress => memory::bench()?,
         Name::Containers => containers::bench()?,
         Name::Disk => disk::bench()?,
         Name::Forward => forward::bench()?,

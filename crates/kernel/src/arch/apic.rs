@@ -227,6 +227,11 @@ pub fn send_reschedule(apic_id: u32) {
     send(apic_id, ASSERT | u32::from(RESCHEDULE));
 }
 
+/// Makes a core flush its translations.
+pub fn send_flush(apic_id: u32) {
+    send(apic_id, ASSERT | u32::from(super::vectors::FLUSH));
+}
+
 /// Sends a non-maskable interrupt.
 pub fn send_non_maskable(apic_id: u32) {
     send(apic_id, ASSERT | NON_MASKABLE);

@@ -39,6 +39,8 @@ pub mod smp;
 #[cfg(target_os = "none")]
 pub mod svm;
 #[cfg(target_os = "none")]
+pub mod translations;
+#[cfg(target_os = "none")]
 pub mod traps;
 #[cfg(target_os = "none")]
 pub mod uart;

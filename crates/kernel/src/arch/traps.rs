@@ -1,7 +1,7 @@
 //! Exceptions and interrupts: 256 entry stubs and a common dispatcher.
 
 use super::gdt::ExceptionStack;
-use super::vectors::has_error_code;
+use super::vectors::{PAGE_FAULT, has_error_code};
 use super::{compiled, core_local, fiber, interrupts};
 use core::arch::{asm, naked_asm};
 use core::sync::atomic::Ordering::*;
@@ -43,6 +43,10 @@ pub struct TrapFrame {
 
 /// What higher floors do on exceptions and after interrupts.
 pub struct Hooks {
+    /// Can the missing page at this address be brought back?
+    pub is_paged: fn(u64) -> bool,
+    /// Does that, on the stack and with the interrupt flag of the faulting code.
+    pub page_in: extern "C" fn(address: u64, is_write: bool),
     /// An unexpected exception.
     pub exception: fn(&TrapFrame) -> !,
     /// A non-maskable interrupt, such as during a panic of another core.
@@ -102,6 +106,8 @@ unsafe extern "C" fn common() {
         "mov rbx, rsp",
         "and rsp, -16",
         "call {dispatch}",
+        ".global rayos_leave_trap",
+        "rayos_leave_trap:",
         "mov rsp, rbx",
         "add rsp, 16",
         "pop r15", "pop r14", "pop r13", "pop r12", "pop r11", "pop r10", "pop r9", "pop r8",
@@ -125,7 +131,11 @@ extern "C" fn dispatch(frame: &mut TrapFrame) {
         return;
     }
     interrupts::count(vector);
-    if resume_announced(frame) || compiled::take_fault(frame) || fiber::take_breakpoint(frame) {
+    if resume_announced(frame)
+        || take_paged(frame)
+        || compiled::take_fault(frame)
+        || fiber::take_breakpoint(frame)
+    {
         return;
     }
     match (HOOKS.get(), vector) {
@@ -133,6 +143,39 @@ extern "C" fn dispatch(frame: &mut TrapFrame) {
         (Some(hooks), _) => (hooks.exception)(frame),
         (None, _) => super::cpu::halt_forever(),
     }
+}
+
+/// Moves the frame of a fault that can be repaired to the faulting stack, and returns into `page_in`. That takes long,
+/// and a thread cannot be preempted on the core's exception stack.
+fn take_paged(frame: &mut TrapFrame) -> bool {
+    const WAS_PRESENT: u64 = 1;
+    const WAS_WRITE: u64 = 2;
+    let address = super::cpu::fault_address();
+    let is_missing = frame.vector == PAGE_FAULT && frame.error & WAS_PRESENT == 0;
+    let Some(hooks) = HOOKS
+        .get()
+        .filter(|hooks| is_missing && (hooks.is_paged)(address))
+    else {
+        return false;
+    };
+    let copy = (frame.rsp - size_of::<TrapFrame>() as u64) & !15;
+    // SAFETY: no code has a red zone; an interrupt would put its frame there too.
+    unsafe { (copy as *mut TrapFrame).write(*frame) };
+    (frame.rsp, frame.rbp, frame.rbx) = (copy, copy, copy);
+    (frame.rdi, frame.rsi) = (address, u64::from(frame.error & WAS_WRITE != 0));
+    (frame.rax, frame.rip) = (
+        hooks.page_in as *const () as u64,
+        call_and_leave as *const () as u64,
+    );
+    true
+}
+
+/// # Safety
+///
+/// Entered with a function in `rax`, and a frame to return to in `rbx`.
+#[unsafe(naked)]
+unsafe extern "C" fn call_and_leave() {
+    naked_asm!("cld", "call rax", "jmp rayos_leave_trap");
 }
 
 /// Resumes a self-test that expected this exception.

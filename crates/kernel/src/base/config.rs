@@ -8,6 +8,7 @@ use crate::base::digest::{Digest, parse_hex};
 use crate::base::fixed::{Text, Vec};
 use crate::base::log::Levels;
 use crate::base::membership::{self, Membership};
+use crate::base::memory_settings::{self, CompressionLevel, MemorySettings, parse_overcommit};
 use crate::base::service::ServiceSet;
 use crate::base::token::{self, Secret, Token};
 use crate::limits::{
@@ -63,6 +64,7 @@ pub struct Config {
     pub is_debug: bool,
     pub on_panic: OnPanic,
     pub keymap: Keymap,
+    pub memory: MemorySettings,
     pub shell: ShellMode,
     pub log_levels: Levels,
     pub ip: AddressSource,
@@ -122,6 +124,7 @@ impl Config {
             is_debug: false,
             on_panic: OnPanic::Reboot,
             keymap: Keymap::Us,
+            memory: MemorySettings::USUAL,
             shell: ShellMode::Interactive,
             log_levels: Levels::new(),
             ip: AddressSource::Dhcp,
@@ -181,6 +184,10 @@ impl Config {
             "debug" => self.is_debug = parse_switch(value)?,
             "panic" => self.on_panic = parse_on_panic(value)?,
             "keymap" => self.keymap = parse_keymap(value)?,
+            "heap" => self.memory.heap_bytes = Some(memory_settings::parse_heap(value)?),
+            "heap-debug" => self.memory.heap_debug = memory_settings::parse_heap_debug(value)?,
+            "compress" => self.memory.compression = CompressionLevel::parse(value)?,
+            "overcommit" => self.memory.overcommit_percent = parse_overcommit(value)?,
             "shell" => self.shell = parse_shell(value)?,
             "services" => self.services = ServiceSet::parse(value)?,
             "log" => self.log_levels = Levels::parse(value)?,

@@ -35,6 +35,7 @@ pub mod log;
 mod log_sites;
 pub mod machine;
 pub mod membership;
+pub mod memory_settings;
 pub mod names;
 pub mod network_port;
 pub mod panel;

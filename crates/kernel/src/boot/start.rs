@@ -7,7 +7,8 @@ use super::machine::Metal;
 use super::notes::{LOG, Missing, TRACE, log, note};
 use super::{control, cores, devices, loader, power, pvh, screen, tpm, watchdog};
 use crate::arch::{
-    apic, clock, context, core_local, cpu, gdt, interrupts, io_apic, pic, traps, vectors,
+    apic, clock, context, core_local, cpu, gdt, interrupts, io_apic, pic, translations, traps,
+    vectors,
 };
 use crate::base::boot_inputs::{BootInputs, Measured};
 use crate::base::config::Config;
@@ -86,7 +87,7 @@ fn take_over(description: Result<Description, BootError>, data: Measured) -> ! {
     failure::set_end(config.on_panic);
     LOG.set_levels(config.log_levels.clone());
     let acpi = Acpi::read(description.acpi_root, &physical::left_by_firmware);
-    if let Err(error) = memory::init(&description.memory) {
+    if let Err(error) = memory::init(&description.memory, &config.memory) {
         panic!("cannot set up memory: {error}");
     }
     memory::address_space::allow_write_combining();
@@ -296,9 +297,13 @@ fn start_interrupts(acpi: &Acpi, missing: &mut Missing) {
     cells.is_online.store(true, Release);
     interrupts::set(vectors::TIMER, "timer", |_| apic::on_timer());
     interrupts::set(vectors::RESCHEDULE, "reschedule", |_| {});
+    interrupts::set(vectors::FLUSH, "tlb flush", translations::on_interrupt);
+    memory::cores::set_flush(translations::flush_everywhere);
     sched::sampling::watch_heap();
     sched::set_trace(&TRACE);
     traps::set_hooks(traps::Hooks {
+        is_paged: memory::paging::is_paged,
+        page_in: memory::paging::page_in,
         exception: failure::on_exception,
         non_maskable: failure::on_non_maskable,
         after_interrupt: sched::sampling::after_interrupt,

@@ -14,16 +14,18 @@ use crate::limits::{MMIO_RANGES_MAX, STACK_SLOTS_MAX};
 
 /// Fills in the memory usage.
 pub fn view(view: &mut MemoryView) {
+    let (heap_used_bytes, heap_high_water_bytes, heap_refused) = heap::usage();
     with(|memory| {
         let frames = &memory.frames;
-        let (heap_used_bytes, heap_high_water_bytes, heap_refused) = heap::usage();
         let reserved = memory.ranges.iter().filter(|range| !range.is_memory());
         *view = MemoryView {
             total_bytes: frames.total_bytes(),
             reserved_bytes: reserved.map(Range::bytes).sum(),
             free_bytes: frames.free_bytes(),
             kernel_image_bytes: frames.taken_bytes(Purpose::Image),
-            heap_bytes: memory.heap_bytes,
+            heap_bytes: heap::share_bytes(),
+            heap_mapped_bytes: frames.taken_bytes(Purpose::Heap),
+            heap_kept_bytes: frames.unused_bytes() - frames.free_bytes(),
             heap_used_bytes,
             heap_high_water_bytes,
             heap_refused,
@@ -31,6 +33,7 @@ pub fn view(view: &mut MemoryView) {
             stacks_bytes: frames.taken_bytes(Purpose::Stacks),
             dma_bytes: frames.taken_bytes(Purpose::Dma),
             programs_bytes: frames.taken_bytes(Purpose::Programs),
+            compressed_bytes: frames.taken_bytes(Purpose::Compressed),
             other_bytes: frames.taken_bytes(Purpose::Other),
             mmio_mapped_bytes: memory.devices.bytes(),
             ranges: Vec::new(),
@@ -67,9 +70,14 @@ fn add_mappings(memory: &Memory, view: &mut MemoryView) {
         page_bytes: PAGE_BYTES,
     });
     let stacks_bytes = memory.frames.taken_bytes(Purpose::Stacks);
+    let heap_page_bytes = if heap::extent_bytes() as u64 == BIG_PAGE_BYTES {
+        BIG_PAGE_BYTES
+    } else {
+        PAGE_BYTES
+    };
     let areas = [
         area("direct", DIRECT_BASE, memory.direct_bytes, BIG_PAGE_BYTES),
-        area("heap", HEAP_BASE, memory.heap_bytes, memory.heap_page_bytes),
+        area("heap", HEAP_BASE, heap::mapped_bytes(), heap_page_bytes),
         area("stacks", STACKS_BASE, stacks_bytes, PAGE_BYTES),
         area("devices", DEVICES_BASE, memory.devices.bytes(), PAGE_BYTES),
     ];
@@ -81,12 +89,12 @@ fn add_mappings(memory: &Memory, view: &mut MemoryView) {
 
 /// Reports the usage of bounded tables.
 pub fn visit_usages(visit: &mut dyn FnMut(&Usage)) {
+    let (used, high_water, refused) = heap::usage();
     let usages = with(|memory| {
-        let (used, high_water, refused) = heap::usage();
         let slots = memory.slots.used() as u64;
         let mapped = memory.devices.ranges().len() as u64;
         [
-            Usage::of("HEAP_BYTES_MAX", memory.heap_bytes as usize)
+            Usage::of("HEAP_BYTES_MAX", (used + heap::free_bytes()) as usize)
                 .used(used)
                 .high_water(high_water)
                 .refused(refused),

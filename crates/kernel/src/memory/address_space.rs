@@ -3,6 +3,8 @@
 use super::frames::{Frames, Purpose};
 use super::layout::{BIG_PAGE_BYTES, DIRECT_BASE, PAGE_BYTES, to_direct};
 use super::{MemoryError, physical};
+use core::ops::Range;
+use core::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use x86_64::registers::control::{Cr3, Cr3Flags};
 use x86_64::structures::paging::page_table::PageTableEntry;
 use x86_64::structures::paging::{PageTableFlags as Flags, PhysFrame};
@@ -39,6 +41,8 @@ impl Protection {
     }
 }
 
+/// The bits of an entry that hold its frame.
+pub(super) const FRAME: u64 = 0x000f_ffff_ffff_f000;
 const WRITE_THROUGH: Flags = Flags::WRITE_THROUGH;
 /// Upper levels permit everything; the last level has the protection.
 const LINK: Flags = Flags::PRESENT.union(Flags::WRITABLE);
@@ -124,27 +128,18 @@ impl AddressSpace {
         Ok(())
     }
 
-    /// Unmaps the first page of `next..end` that is mapped, and says which frame it had; `next` is then behind it.
-    pub fn take_next(&mut self, next: &mut u64, end: u64) -> Option<u64> {
-        while *next < end {
-            let mut table = self.root;
-            for level in (1..=4).rev() {
-                // SAFETY: as in `entry`.
-                let entry = unsafe { &mut *entry_at(table, index_at(*next, level)) };
-                if entry.is_unused() {
-                    let bytes = PAGE_BYTES << (9 * (level - 1));
-                    *next = (*next / bytes + 1) * bytes;
-                    break;
-                }
-                table = entry.addr().as_u64();
-                if level == 1 {
-                    entry.set_unused();
-                    *next += PAGE_BYTES;
-                    return Some(table);
-                }
-            }
+    /// The unused entry of a 4 KiB page, for the caller to fill in.
+    pub(super) fn prepare(
+        &mut self,
+        frames: &mut Frames,
+        address: u64,
+    ) -> Result<&'static AtomicU64, MemoryError> {
+        let entry = self.entry(frames, address, 1)?;
+        if !entry.is_unused() {
+            return Err(MemoryError::AlreadyMapped(address));
         }
-        None
+        // SAFETY: an entry is a word, and tables are never freed.
+        Ok(unsafe { AtomicU64::from_ptr(core::ptr::from_mut(entry).cast()) })
     }
 
     /// Unmaps a 4 KiB page and returns its frame. Other cores may still have the translation
@@ -183,6 +178,30 @@ impl AddressSpace {
         // SAFETY: as above; the exclusive borrow of `self` makes it the only one.
         Ok(unsafe { &mut *entry_at(table, index_at(address, level)) })
     }
+}
+
+/// The first entry of these pages that is in use, and the size of its page; `pages` then starts behind it. Takes no lock.
+pub(super) fn next_entry(pages: &mut Range<u64>) -> Option<(&'static AtomicU64, u64)> {
+    let root = Cr3::read().0.start_address().as_u64();
+    let (mut table, mut level) = (root, 4);
+    while pages.start < pages.end {
+        let index = index_at(pages.start, level);
+        // SAFETY: an entry is a word, and tables are never freed.
+        let entry = unsafe { AtomicU64::from_ptr(entry_at(table, index).cast()) };
+        let (value, bytes) = (entry.load(SeqCst), PAGE_BYTES << (9 * (level - 1)));
+        if value != 0 && level > 1 && value & Flags::HUGE_PAGE.bits() == 0 {
+            (table, level) = (value & FRAME, level - 1);
+            continue;
+        }
+        pages.start = (pages.start | (bytes - 1)) + 1;
+        if value != 0 {
+            return Some((entry, bytes));
+        }
+        if index_at(pages.start, level) == 0 {
+            (table, level) = (root, 4);
+        }
+    }
+    None
 }
 
 fn entry_at(table: u64, index: usize) -> *mut PageTableEntry {

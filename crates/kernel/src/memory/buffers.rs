@@ -55,12 +55,17 @@ pub fn release_buffer(buffer: Buffer) -> Result<(), Buffer> {
     Ok(())
 }
 
-/// Where a device finds bytes of the kernel's memory; `None` unless they lie in one page.
-/// Those of the heap have 2 MiB.
+/// Where a device finds bytes of the kernel's memory; `None` unless their frames follow each other.
 #[cfg(target_os = "none")]
 pub fn device_address_of(bytes: &[u8]) -> Option<u64> {
-    let found = super::address_space::translate(bytes.as_ptr() as u64)?;
-    (bytes.len() as u64 <= found.bytes_left).then_some(found.physical)
+    use super::address_space::translate;
+    let first = translate(bytes.as_ptr() as u64)?;
+    let mut joined = first.bytes_left;
+    while joined < bytes.len() as u64 {
+        let next = translate(bytes.as_ptr() as u64 + joined)?;
+        joined += (next.physical == first.physical + joined).then_some(next.bytes_left)?;
+    }
+    Some(first.physical)
 }
 
 /// Fake devices use the host's addresses.

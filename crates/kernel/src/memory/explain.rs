@@ -13,7 +13,6 @@ pub enum AddressKind {
     Stack(Owner),
     UnusedStackSlot,
     Heap,
-    BehindHeap,
     Program,
     Device(&'static str),
     Unmapped(&'static str),
@@ -35,7 +34,6 @@ impl core::fmt::Display for AddressKind {
             Self::Stack(owner) => write!(f, "stack of \"{owner}\""),
             Self::UnusedStackSlot => f.write_str("unused stack slot"),
             Self::Heap => f.write_str("heap"),
-            Self::BehindHeap => f.write_str("past the end of the heap"),
             Self::Program => f.write_str("area for programs"),
             Self::Device(name) => write!(f, "registers of {name}"),
             Self::Unmapped(area) => write!(f, "unmapped part of {area}"),
@@ -74,9 +72,9 @@ fn kind_of(memory: &Memory, address: u64) -> AddressKind {
             None => AddressKind::UnusedStackSlot,
         },
         PROGRAMS_BASE..STACKS_BASE => AddressKind::Program,
-        HEAP_BASE..PROGRAMS_BASE => match address < HEAP_BASE + memory.heap_bytes {
+        HEAP_BASE..PROGRAMS_BASE => match super::address_space::is_mapped(address, 1) {
             true => AddressKind::Heap,
-            false => AddressKind::BehindHeap,
+            false => AddressKind::Unmapped("the heap"),
         },
         DEVICES_BASE.. => {
             let mut ranges = memory.devices.ranges().iter();

@@ -1,8 +1,13 @@
-//! The frame allocator: a bitmap of 4 KiB frames, with usage by purpose.
+//! The frame allocator: 4 KiB frames by buddy, with usage by purpose.
 //!
-//! Invariant: a clear bit is a free or reserved frame. Frames outside of usable memory are always set.
+//! Frames whose contents can move are taken from the top, all others from the bottom, so that compaction can join
+//! what is free.
+//!
+//! Invariant: the buddy has the free and the reserved frames, and none outside of usable memory.
 
 use super::MemoryError;
+use super::allocators::buddy::Buddy;
+use super::control::Fragmentation;
 
 pub const FRAME_BYTES: u64 = 4096;
 
@@ -15,90 +20,102 @@ pub enum Purpose {
     Stacks,
     Dma,
     Programs,
+    Compressed,
     Other,
 }
 
-const PURPOSES: usize = 7;
+const PURPOSES: usize = 8;
+const BIG_PAGE_FRAMES: usize = 512;
 
-/// The bitmap is in memory provided by the caller.
+/// Its tables are in memory provided by the caller.
 #[derive(Debug)]
 pub struct Frames {
-    /// A set bit means allocated or not usable.
-    words: &'static mut [u64],
-    /// The word where the last search ended.
-    hint: usize,
+    buddy: Buddy<'static>,
     free: u64,
+    reserved: u64,
     taken: [u64; PURPOSES],
+    /// The heap can always grow to so many frames.
+    heap_share: u64,
+    /// Others leave it so many free ones even beyond its share.
+    heap_margin: u64,
     refused: u64,
 }
 
 impl Frames {
-    /// The size of the bitmap for memory up to `end`.
+    /// The size of the tables for memory up to `end`.
     pub const fn words_for(end: u64) -> usize {
-        end.div_ceil(FRAME_BYTES).div_ceil(64) as usize
+        Buddy::words_for(end.div_ceil(FRAME_BYTES) as usize)
     }
 
     /// Starts with all frames allocated; `add` frees usable ones.
     pub fn new(words: &'static mut [u64]) -> Self {
-        words.fill(u64::MAX);
         Self {
-            words,
-            hint: 0,
+            buddy: Buddy::new(words),
             free: 0,
+            reserved: 0,
             taken: [0; PURPOSES],
+            heap_share: 0,
+            heap_margin: 0,
             refused: 0,
         }
     }
 
-    /// Frees the whole frames in `start..end` that are not known yet.
-    pub fn add(&mut self, start: u64, end: u64) {
-        let last = (end / FRAME_BYTES).min(self.words.len() as u64 * 64);
-        for (word, mask) in parts(start.div_ceil(FRAME_BYTES), last) {
-            self.free += u64::from((self.words[word] & mask).count_ones());
-            self.words[word] &= !mask;
-        }
+    pub const fn keep_for_heap(&mut self, share_bytes: u64, margin_bytes: u64) {
+        (self.heap_share, self.heap_margin) =
+            (share_bytes / FRAME_BYTES, margin_bytes / FRAME_BYTES);
+    }
+
+    /// Frees the whole frames in `start..end` that are not known yet; returns their number.
+    pub fn add(&mut self, start: u64, end: u64) -> u64 {
+        let frames = start.div_ceil(FRAME_BYTES) as usize..(end / FRAME_BYTES) as usize;
+        let count = self.buddy.mark(frames, true) as u64;
+        self.free += count;
+        count
+    }
+
+    /// Removes the free frames that overlap `start..end`; returns their number.
+    pub fn remove(&mut self, start: u64, end: u64) -> u64 {
+        let frames = (start / FRAME_BYTES) as usize..end.div_ceil(FRAME_BYTES) as usize;
+        let count = self.buddy.mark(frames, false) as u64;
+        self.free -= count;
+        count
     }
 
     /// Allocates all free frames that overlap `start..end`.
     pub fn take_range(&mut self, start: u64, end: u64, purpose: Purpose) {
-        self.take(start / FRAME_BYTES, end.div_ceil(FRAME_BYTES), purpose);
+        self.taken[purpose as usize] += self.remove(start, end);
     }
 
-    /// Removes frames that are not usable after all: a memory map may list a range twice.
-    pub fn remove(&mut self, start: u64, end: u64) {
-        self.set(start / FRAME_BYTES, end.div_ceil(FRAME_BYTES));
-    }
-
-    fn take(&mut self, first: u64, last: u64, purpose: Purpose) {
-        self.taken[purpose as usize] += self.set(first, last);
-    }
-
-    /// Sets the bits of these frames, as far as there are such; returns how many were free.
-    fn set(&mut self, first: u64, last: u64) -> u64 {
-        let free_before = self.free;
-        for (word, mask) in parts(first, last.min(self.words.len() as u64 * 64)) {
-            self.free -= u64::from((!self.words[word] & mask).count_ones());
-            self.words[word] |= mask;
+    fn available(&self, purpose: Purpose) -> u64 {
+        let kept = self
+            .heap_share
+            .saturating_sub(self.taken[Purpose::Heap as usize]);
+        match purpose {
+            // The heap needs tables to grow, and compressing a page frees more than it takes.
+            Purpose::Heap | Purpose::PageTables | Purpose::Compressed => self.free,
+            _ => self.free.saturating_sub(kept.max(self.heap_margin)),
         }
-        free_before - self.free
+    }
+
+    fn take(
+        &mut self,
+        first: Option<usize>,
+        count: u64,
+        purpose: Purpose,
+    ) -> Result<u64, MemoryError> {
+        let wanted_bytes = count * FRAME_BYTES;
+        let Some(first) = first.filter(|_| count <= self.available(purpose)) else {
+            self.refused += 1;
+            return Err(MemoryError::NoFrames { wanted_bytes });
+        };
+        let start = first as u64 * FRAME_BYTES;
+        self.take_range(start, start + wanted_bytes, purpose);
+        Ok(start)
     }
 
     /// Allocates a frame; returns its address.
     pub fn allocate(&mut self, purpose: Purpose) -> Result<u64, MemoryError> {
-        let count = self.words.len();
-        let found = (0..count)
-            .map(|offset| (self.hint + offset) % count)
-            .find(|&word| self.words[word] != u64::MAX);
-        let Some(word) = found.filter(|_| self.free > 0) else {
-            self.refused += 1;
-            return Err(MemoryError::NoFrames {
-                wanted_bytes: FRAME_BYTES,
-            });
-        };
-        self.hint = word;
-        let frame = word as u64 * 64 + u64::from(self.words[word].trailing_ones());
-        self.take(frame, frame + 1, purpose);
-        Ok(frame * FRAME_BYTES)
+        self.take(self.buddy.lowest(1), 1, purpose)
     }
 
     /// Allocates `count` contiguous frames, aligned to `align` bytes.
@@ -108,68 +125,88 @@ impl Frames {
         align: u64,
         purpose: Purpose,
     ) -> Result<u64, MemoryError> {
-        let step = align.max(FRAME_BYTES) / FRAME_BYTES;
-        let end = self.words.len() as u64 * 64;
-        let mut start = 0;
-        while start + count <= end && count <= self.free {
-            if self.words[start as usize / 64] == u64::MAX {
-                start = ((start / 64 + 1) * 64).next_multiple_of(step);
-                continue;
-            }
-            match self.last_taken(start, start + count) {
-                None => {
-                    self.take(start, start + count, purpose);
-                    return Ok(start * FRAME_BYTES);
-                }
-                Some(obstacle) => start = (obstacle + 1).next_multiple_of(step),
-            }
-        }
-        self.refused += 1;
-        Err(MemoryError::NoFrames {
-            wanted_bytes: count * FRAME_BYTES,
-        })
+        // In blocks, hundreds of buffers of 17 frames would each leave a gap of 15.
+        let first = match align > FRAME_BYTES {
+            true => self.buddy.lowest(count.max(align / FRAME_BYTES) as usize),
+            false => self.buddy.lowest_run(count as usize),
+        };
+        self.take(first, count, purpose)
     }
 
-    /// Sets frames aside without choosing them; says whether so many were free.
-    pub const fn maybe_reserve(&mut self, count: u64, purpose: Purpose) -> bool {
-        let fits = count <= self.free;
+    pub fn allocate_movable(&mut self) -> Result<u64, MemoryError> {
+        self.take(self.buddy.highest(), 1, Purpose::Programs)
+    }
+
+    pub fn highest_free(&self) -> Option<u64> {
+        self.buddy.highest().map(|frame| frame as u64 * FRAME_BYTES)
+    }
+
+    /// A better place for a movable frame. The caller frees one of the two, so any free frame will do.
+    pub fn allocate_above(&mut self, address: u64) -> Option<u64> {
+        let frame = self
+            .highest_free()
+            .filter(|it| *it >= address && self.free > 0)?;
+        self.take_range(frame, frame + FRAME_BYTES, Purpose::Programs);
+        Some(frame)
+    }
+
+    /// Sets movable frames aside without choosing them, if so many bytes stay free.
+    pub fn maybe_reserve(&mut self, count: u64, spared_bytes: u64) -> bool {
+        let fits = count * FRAME_BYTES + spared_bytes <= self.free_bytes();
         if fits {
-            self.free -= count;
-            self.taken[purpose as usize] += count;
+            self.reserve(count);
         }
         fits
     }
 
-    pub const fn unreserve(&mut self, count: u64, purpose: Purpose) {
+    const fn reserve(&mut self, count: u64) {
+        self.free -= count;
+        self.reserved += count;
+        self.taken[Purpose::Programs as usize] += count;
+    }
+
+    pub const fn unreserve(&mut self, count: u64) {
         self.free += count;
-        self.taken[purpose as usize] -= count;
+        self.reserved -= count;
+        self.taken[Purpose::Programs as usize] -= count;
     }
 
-    fn last_taken(&self, first: u64, last: u64) -> Option<u64> {
-        parts(first, last).rev().find_map(|(word, mask)| {
-            let taken = self.words[word] & mask;
-            let bit = taken.checked_ilog2()?;
-            Some(word as u64 * 64 + u64::from(bit))
-        })
+    pub fn allocate_reserved(&mut self) -> Option<u64> {
+        self.unreserve(1);
+        self.allocate_above(0)
     }
 
-    fn is_taken(&self, frame: u64) -> bool {
-        self.words[frame as usize / 64] & 1 << (frame % 64) != 0
+    /// Frees a frame, but keeps its reservation.
+    pub fn free_reserved(&mut self, address: u64) {
+        self.free(address, 1, Purpose::Programs);
+        self.reserve(1);
     }
 
     /// Frees frames that were allocated for `purpose`.
     pub fn free(&mut self, address: u64, count: u64, purpose: Purpose) {
-        let first = address / FRAME_BYTES;
-        for frame in first..first + count {
-            crate::invariant!(self.is_taken(frame), "frame {frame:#x} is freed twice");
-            self.words[frame as usize / 64] &= !(1 << (frame % 64));
-        }
-        self.free += count;
+        let freed = self.add(address, address + count * FRAME_BYTES);
+        crate::invariant!(freed == count, "a frame at {address:#x} is freed twice");
         self.taken[purpose as usize] -= count;
     }
 
-    pub const fn free_bytes(&self) -> u64 {
+    /// Without what is kept for the heap.
+    pub fn free_bytes(&self) -> u64 {
+        self.available(Purpose::Programs) * FRAME_BYTES
+    }
+
+    /// With what is kept for the heap.
+    pub const fn unused_bytes(&self) -> u64 {
         self.free * FRAME_BYTES
+    }
+
+    pub fn fragmentation(&self) -> Fragmentation {
+        let unused = self.free + self.reserved;
+        let joined = self.buddy.count(BIG_PAGE_FRAMES) * BIG_PAGE_FRAMES;
+        Fragmentation {
+            unused_bytes: unused * FRAME_BYTES,
+            scattered_bytes: (unused - joined as u64) * FRAME_BYTES,
+            largest_block_bytes: self.buddy.largest() as u64 * FRAME_BYTES,
+        }
     }
 
     pub const fn taken_bytes(&self, purpose: Purpose) -> u64 {
@@ -183,23 +220,6 @@ impl Frames {
 
     pub const fn refused(&self) -> u64 {
         self.refused
-    }
-}
-
-/// The words that frames from `first` up to `last` are in, each with the mask of these frames.
-fn parts(first: u64, last: u64) -> impl DoubleEndedIterator<Item = (usize, u64)> {
-    (first / 64..last.div_ceil(64).max(first / 64)).map(move |word| {
-        let (start, end) = (first.max(word * 64), last.min(word * 64 + 64));
-        (word as usize, mask(start % 64, end.saturating_sub(start)))
-    })
-}
-
-/// `count` ones, starting at `bit`.
-const fn mask(bit: u64, count: u64) -> u64 {
-    if count >= 64 {
-        u64::MAX
-    } else {
-        ((1 << count) - 1) << bit
     }
 }
 
@@ -217,7 +237,7 @@ mod tests {
 
     #[test]
     fn parts_of_a_frame_are_not_usable() {
-        let mut frames = Frames::new(vec![0; 4].leak());
+        let mut frames = Frames::new(vec![0; Frames::words_for(1 << 20)].leak());
         frames.add(100, 3 * FRAME_BYTES + 100);
         assert_eq!(frames.free_bytes(), 2 * FRAME_BYTES);
     }
@@ -230,6 +250,27 @@ mod tests {
         assert!(frames.allocate(Purpose::Heap).is_err());
         assert!(frames.allocate_run(1, 0, Purpose::Dma).is_err());
         assert_eq!((frames.refused(), frames.free_bytes()), (2, 0));
+    }
+
+    #[test]
+    fn the_heap_keeps_its_share_and_its_margin_but_takes_no_reserved_frame() {
+        let mut frames = frames(100);
+        frames.keep_for_heap(40 * FRAME_BYTES, 5 * FRAME_BYTES);
+        assert!(!frames.maybe_reserve(61, 0) && frames.maybe_reserve(10, 0));
+        frames.allocate_run(70, 0, Purpose::Heap).unwrap();
+        assert_eq!(
+            (0..)
+                .take_while(|_| frames.allocate_movable().is_ok())
+                .count(),
+            15
+        );
+        assert_eq!(
+            (0..)
+                .take_while(|_| frames.allocate(Purpose::Heap).is_ok())
+                .count(),
+            5
+        );
+        assert!((0..10).all(|_| frames.allocate_reserved().is_some()));
     }
 
     #[test]

@@ -6,9 +6,11 @@
 //! Invariants: a writable page has one owner, and was written or taken since the last `protect`; a page is given back
 //! only after every processor has forgotten it.
 
-mod page;
+mod cold;
+pub(super) mod page;
 
 use super::SharedMemory;
+use super::compression::Stored;
 use crate::base::virtual_processor::Doorbell;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -28,6 +30,8 @@ const READABLE: u64 = 0b101;
 const WRITABLE: u64 = 0b010;
 /// Accessed and dirty, so that the processor need not write to the tables.
 const USED: u64 = 0b11 << 5;
+/// The node polls a ring there, so it is not compressed.
+const PINNED: u64 = 1 << 53;
 /// Pages that are taken together, because a fault costs more than clearing a page.
 const GROUP: usize = 32;
 /// While a page is copied, both are there.
@@ -35,6 +39,11 @@ const SPARE: usize = 1;
 
 pub struct GuestMemory {
     pages: Vec<Option<Arc<Page>>>,
+    /// Empty until a page is compressed.
+    stored: Vec<Option<Arc<Stored>>>,
+    compressed: usize,
+    /// Where it sweeps on when it has to make room itself.
+    hand: u64,
     tables: SharedMemory,
     bells: Vec<Arc<Doorbell>>,
     present: usize,
@@ -64,6 +73,9 @@ impl GuestMemory {
         }
         Ok(Self {
             pages,
+            stored: Vec::new(),
+            compressed: 0,
+            hand: 0,
             tables,
             bells: Vec::new(),
             present: 0,
@@ -120,7 +132,7 @@ impl GuestMemory {
                         .add(offset)
                         .copy_to_nonoverlapping(part.as_mut_ptr(), part.len())
                 },
-                None => part.fill(0),
+                None => self.read_absent(index, offset, part),
             }
         }
         Some(())
@@ -146,10 +158,14 @@ impl GuestMemory {
     /// Reads the index of a ring in one step.
     pub fn load(&self, address: u64) -> Option<u16> {
         let (index, offset, _) = self.pieces(address, 2)?.next().filter(|it| it.1 % 2 == 0)?;
-        Some(self.pages[index].as_ref().map_or(0, |page| {
-            // SAFETY: the word is aligned and within the page, which `self` keeps.
-            unsafe { AtomicU16::from_ptr(page.start().add(offset).cast()) }.load(SeqCst)
-        }))
+        if self.entry(index) & PINNED == 0 {
+            self.set_entry(index, self.entry(index) | PINNED);
+        }
+        let Some(page) = &self.pages[index] else {
+            return self.array(address).map(u16::from_le_bytes);
+        };
+        // SAFETY: the word is aligned and within the page, which `self` keeps.
+        Some(unsafe { AtomicU16::from_ptr(page.start().add(offset).cast()) }.load(SeqCst))
     }
 
     /// Writes the index of a ring in one step.
@@ -164,10 +180,13 @@ impl GuestMemory {
     /// Lets the guest write there; `None` if it had given the page back and the node has none left.
     pub fn on_fault(&mut self, address: u64) -> Option<()> {
         let index = address as usize / PAGE_BYTES;
-        if self.pages.get(index)?.is_none() && self.reserved == self.pages.len() {
+        if self.pages.get(index)?.is_none()
+            && !self.is_used(index)
+            && self.reserved + self.compressed >= self.pages.len()
+        {
             let first = index / GROUP * GROUP;
             for other in first..self.pages.len().min(first + GROUP) {
-                if self.pages[other].is_none() {
+                if !self.is_used(other) {
                     self.writable(other)?;
                 }
             }
@@ -178,6 +197,7 @@ impl GuestMemory {
     fn writable(&mut self, index: usize) -> Option<*mut u8> {
         let mut replaced = None;
         match &self.pages[index] {
+            None if self.stored(index).is_some() => self.restore(index)?,
             None => {
                 self.reserve(self.reserved.max(self.present + 1))?;
                 self.pages[index] = Some(Arc::new(Page::take()?));
@@ -207,7 +227,11 @@ impl GuestMemory {
         let entry = self.pages[index]
             .as_ref()
             .map_or(0, |page| page.physical | rights | USED);
-        self.tables.write_u64(ENTRIES + 8 * index, entry);
+        self.set_entry(index, entry | self.entry(index) & PINNED);
+    }
+
+    fn is_used(&self, index: usize) -> bool {
+        self.pages[index].is_some() || self.stored(index).is_some()
     }
 
     fn flush(&self) {
@@ -217,7 +241,7 @@ impl GuestMemory {
     /// The numbers of the pages in use; all others read as zeros.
     pub fn used(&self) -> Vec<u32> {
         (0..self.pages.len() as u32)
-            .filter(|index| self.pages[*index as usize].is_some())
+            .filter(|index| self.is_used(*index as usize))
             .collect()
     }
 
@@ -238,7 +262,8 @@ impl GuestMemory {
         let mut copy = Self::new(self.bytes())?;
         self.protect();
         copy.pages.clone_from(&self.pages);
-        copy.present = self.present;
+        copy.stored.clone_from(&self.stored);
+        (copy.present, copy.compressed) = (self.present, self.compressed);
         (0..copy.pages.len()).for_each(|index| copy.map(index, READABLE));
         Ok(copy)
     }
@@ -250,6 +275,9 @@ impl GuestMemory {
             if let Some(page) = self.pages.get_mut(index).and_then(Option::take) {
                 self.map(index, 0);
                 gone.push(page);
+            } else if self.stored.get_mut(index).and_then(Option::take).is_some() {
+                self.map(index, 0);
+                self.compressed -= 1;
             }
         }
         self.present -= gone.len();
@@ -258,7 +286,12 @@ impl GuestMemory {
 
     /// Leaves so many unused pages to the node. If fewer cannot be reserved again, each is tried at its first use.
     pub fn leave_to_node(&mut self, count: usize) {
-        self.reserve(self.pages.len().saturating_sub(count).max(self.present));
+        self.reserve(
+            self.pages
+                .len()
+                .saturating_sub(count + self.compressed)
+                .max(self.present),
+        );
     }
 
     fn reserve(&mut self, count: usize) -> Option<()> {

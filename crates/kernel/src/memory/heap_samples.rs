@@ -15,8 +15,10 @@ use spin::Once;
 /// Blocks whose addresses lead to the same places.
 const BUCKET: usize = 8;
 
+pub type Frames = [u32; HEAP_SAMPLE_FRAMES];
+
 /// Writes the functions that are running, innermost first, and says how many they are.
-pub type Callers = fn(&mut [u32; HEAP_SAMPLE_FRAMES]) -> usize;
+pub type Callers = fn(&mut Frames) -> usize;
 
 #[derive(Clone, Copy)]
 pub struct Block {
@@ -46,6 +48,13 @@ static BLOCKS: IrqLock<[Block; HEAP_SAMPLES_MAX]> = IrqLock::new(
 /// From now on, samples are taken.
 pub fn set_callers(callers: Callers) {
     CALLERS.call_once(|| callers);
+}
+
+/// The calls that are running, then zeros.
+pub fn callers() -> Frames {
+    let mut frames = [0; HEAP_SAMPLE_FRAMES];
+    CALLERS.get().map(|callers| callers(&mut frames));
+    frames
 }
 
 pub fn set_heap(heap_bytes: u64) {

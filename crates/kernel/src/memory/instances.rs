@@ -8,7 +8,7 @@
 use super::MemoryError;
 use super::address_space::translate;
 use super::layout::PAGE_BYTES;
-use super::programs::{extend, forget_translations, release, reserve, withdraw};
+use super::programs::{extend, forget_translations, is_lost, release, reserve, withdraw};
 use crate::base::fixed::Vec;
 use crate::base::sync::IrqLock;
 use alloc::boxed::Box;
@@ -82,8 +82,13 @@ impl Lease {
         if bytes < mapped {
             withdraw(start + bytes..start + mapped);
         } else if bytes > mapped {
-            extend(start + mapped, bytes - mapped)
-                .inspect_err(|_| withdraw(start + mapped..start + bytes))?;
+            // Faults are handled on the stack, so that has to stay.
+            extend(
+                start + mapped,
+                bytes - mapped,
+                core::ptr::eq(self.1, &MEMORIES),
+            )
+            .inspect_err(|_| withdraw(start + mapped..start + bytes))?;
         }
         self.0.mapped = bytes;
         Ok(())
@@ -92,8 +97,8 @@ impl Lease {
     /// Pages that were never written are zeroes still. The processor marks the others, and nobody removes the mark.
     fn clear(&mut self, bytes: u64) {
         for page in (self.0.start..self.0.start + bytes).step_by(PAGE_BYTES as usize) {
-            if translate(page).is_some_and(|it| it.is_dirty) {
-                // SAFETY: the page is mapped and writable, and no program has it now.
+            if translate(page).is_none_or(|it| it.is_dirty) {
+                // SAFETY: the page is writable, if need be after a fault, and no program has it now.
                 unsafe { core::ptr::write_bytes(page as *mut u8, 0, PAGE_BYTES as usize) };
             }
         }
@@ -103,7 +108,10 @@ impl Lease {
 impl Drop for Lease {
     fn drop(&mut self) {
         let Self(area, spares) = *self;
-        if area.mapped > SPARE_BYTES_MAX || spares.with(|spares| spares.push(area)).is_err() {
+        if area.mapped > SPARE_BYTES_MAX
+            || is_lost(area.start)
+            || spares.with(|spares| spares.push(area)).is_err()
+        {
             release(area.start - area.guard);
         }
     }

@@ -4,18 +4,24 @@
 //! space, and its areas (heap, stacks, devices). Every allocated frame is charged to a
 //! purpose, so the rows of `mem` add up.
 
+pub mod allocators;
 mod backing;
 mod buffers;
+pub mod compression;
+pub mod control;
 pub mod frames;
 pub mod guest;
 pub mod heap_samples;
 mod shared;
+pub mod sweep;
 pub mod view;
 
 #[cfg(target_os = "none")]
 mod accounting;
 #[cfg(target_os = "none")]
 pub mod address_space;
+#[cfg(target_os = "none")]
+pub mod cores;
 #[cfg(target_os = "none")]
 pub mod devices;
 #[cfg(target_os = "none")]
@@ -32,6 +38,8 @@ pub mod layout;
 pub mod native;
 #[cfg(target_os = "none")]
 mod owner;
+#[cfg(target_os = "none")]
+pub mod paging;
 #[cfg(target_os = "none")]
 pub mod physical;
 #[cfg(target_os = "none")]

@@ -10,6 +10,7 @@ use crate::base::fixed::Vec;
 use crate::base::late::Late;
 use crate::base::sync::IrqLock;
 use crate::limits::MEMORY_RANGES_MAX;
+use core::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 pub(super) struct Memory {
     pub frames: Frames,
@@ -18,14 +19,32 @@ pub(super) struct Memory {
     pub devices: Devices,
     pub ranges: Vec<Range, MEMORY_RANGES_MAX>,
     pub direct_bytes: u64,
-    pub heap_bytes: u64,
-    pub heap_page_bytes: u64,
 }
 
 pub(super) static MEMORY: IrqLock<Late<Memory>> = IrqLock::new(Late::new());
+static UNUSED_BYTES: AtomicU64 = AtomicU64::new(0);
 
 pub(super) fn with<R>(body: impl FnOnce(&mut Memory) -> R) -> Option<R> {
-    MEMORY.with(|memory| memory.as_mut().map(body))
+    MEMORY.with(|memory| {
+        let memory = memory.as_mut()?;
+        let result = body(memory);
+        UNUSED_BYTES.store(memory.frames.unused_bytes(), Relaxed);
+        Some(result)
+    })
+}
+
+/// The frames that the heap can take. Takes no lock.
+pub(super) fn unused_bytes() -> u64 {
+    UNUSED_BYTES.load(Relaxed)
+}
+
+/// Allocates words for the heap's own use, with any contents. They are never freed.
+pub(super) fn allocate_table(words: usize) -> Result<&'static mut [u64], MemoryError> {
+    let count = (8 * words as u64).div_ceil(FRAME_BYTES);
+    let run = with(|memory| memory.frames.allocate_run(count, 0, Purpose::Other));
+    let start = to_direct(run.unwrap_or(Err(MemoryError::NoUsableMemory))?);
+    // SAFETY: the frames are mapped, and belong to the caller for good.
+    Ok(unsafe { core::slice::from_raw_parts_mut(start as *mut u64, words) })
 }
 
 /// Allocates a zeroed stack with a guard below it. It is never freed.

@@ -6,35 +6,34 @@
 //!
 //! Limits: `PROGRAM_AREAS_MAX`.
 
-use super::MemoryError;
-use super::address_space::Protection;
-use super::frames::Purpose;
+use super::address_space::{Protection, next_entry};
 use super::layout::{PAGE_BYTES, PROGRAMS_BASE, STACKS_BASE};
 use super::owner::{Memory, with};
+use super::{MemoryError, cores, paging};
 use crate::base::fixed::Vec;
 use crate::base::metric::Usage;
 use crate::base::sync::IrqLock;
 use crate::limits::{CORES_MAX, PROGRAM_AREAS_MAX};
 use core::ops::Range;
-use core::sync::atomic::{AtomicU64, Ordering::SeqCst};
-use spin::Once;
+use core::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use x86_64::VirtAddr;
 use x86_64::instructions::{interrupts, tlb};
 
-/// Pages that are mapped while everybody else waits for the memory's lock.
-const PAGES_A_TURN: u64 = 64;
 /// Up to that, forgetting single pages is cheaper than forgetting all.
 const FEW_BYTES: u64 = 32 * PAGE_BYTES;
 
 /// Where each area begins, and its bytes; sorted. Between two of them is a page at least that is never mapped.
 struct Areas {
     list: Vec<(u64, u64), PROGRAM_AREAS_MAX>,
+    /// Those of which a compressed page has found no frame.
+    lost: Vec<Range<u64>, PROGRAM_AREAS_MAX>,
     high_water: usize,
     refused: u64,
 }
 
 static AREAS: IrqLock<Areas> = IrqLock::new(Areas {
     list: Vec::new(),
+    lost: Vec::new(),
     high_water: 0,
     refused: 0,
 });
@@ -42,7 +41,8 @@ static AREAS: IrqLock<Areas> = IrqLock::new(Areas {
 /// How often pages of programs have changed, and how many of those changes each core knows.
 static CHANGES: AtomicU64 = AtomicU64::new(0);
 static CHANGES_SEEN: [AtomicU64; CORES_MAX] = [const { AtomicU64::new(0) }; CORES_MAX];
-static CORE_INDEX: Once<fn() -> usize> = Once::new();
+/// Spares `is_lost` the lock.
+static HAS_LOST: AtomicBool = AtomicBool::new(false);
 
 impl Areas {
     fn reserve(&mut self, bytes: u64) -> Option<u64> {
@@ -78,31 +78,62 @@ pub(super) fn reserve(bytes: u64) -> Result<u64, MemoryError> {
 
 /// Gives pages of an area this protection; those without memory get some, all zeroes.
 pub(super) fn provide(start: u64, bytes: u64, protection: Protection) -> Result<(), MemoryError> {
-    let provided = map(start, bytes, protection);
+    let provided = map(start, bytes, |page| map_fixed(page, protection));
     on_changed(start..start.saturating_add(bytes));
     provided
 }
 
 /// Gives memory to pages that have none. Processors do not remember missing pages, so this is no change.
-pub(super) fn extend(start: u64, bytes: u64) -> Result<(), MemoryError> {
-    map(start, bytes, Protection::Write)
+pub(super) fn extend(start: u64, bytes: u64, is_movable: bool) -> Result<(), MemoryError> {
+    map(start, bytes, |page| match is_movable {
+        true => paging::map_movable(page),
+        false => map_fixed(page, Protection::Write),
+    })
 }
 
-fn map(start: u64, bytes: u64, protection: Protection) -> Result<(), MemoryError> {
+fn map_fixed(page: u64, protection: Protection) -> Result<(), MemoryError> {
+    let provided = with(|Memory { frames, space, .. }| space.provide(frames, page, protection));
+    provided.unwrap_or(Err(MemoryError::NoUsableMemory))
+}
+
+fn map(
+    start: u64,
+    bytes: u64,
+    map_page: impl Fn(u64) -> Result<(), MemoryError>,
+) -> Result<(), MemoryError> {
     if !AREAS.with(|areas| areas.contains(start, bytes)) {
         return Err(MemoryError::NotMapped(start));
     }
-    let end = start + bytes;
-    for turn in (start..end).step_by((PAGES_A_TURN * PAGE_BYTES) as usize) {
-        let until = end.min(turn + PAGES_A_TURN * PAGE_BYTES);
-        let provided = with(|memory| {
-            let Memory { frames, space, .. } = memory;
-            let mut pages = (turn..until).step_by(PAGE_BYTES as usize);
-            pages.try_for_each(|page| space.provide(frames, page, protection))
-        });
-        provided.unwrap_or(Err(MemoryError::NoUsableMemory))?;
+    for page in (start..start + bytes).step_by(PAGE_BYTES as usize) {
+        if paging::is_compressing() && !paging::maybe_make_room(paging::GROWTH_FLOOR_BYTES) {
+            return Err(MemoryError::NoFrames {
+                wanted_bytes: bytes,
+            });
+        }
+        map_page(page)?;
     }
     Ok(())
+}
+
+/// Marks the area of this address as lost.
+pub(super) fn lose(address: u64) {
+    AREAS.with(|areas| {
+        let mut all = areas
+            .list
+            .iter()
+            .map(|(start, bytes)| *start..start + bytes);
+        if let Some(area) = all.find(|area| area.contains(&address)) {
+            // Both lists have the same capacity.
+            let _ = areas.lost.push(area);
+        }
+        HAS_LOST.store(true, SeqCst);
+    });
+}
+
+/// Has this memory lost contents? Then its program must end, and nothing that it says may be used.
+pub fn is_lost(address: u64) -> bool {
+    HAS_LOST.load(SeqCst)
+        && AREAS.with(|areas| areas.lost.iter().any(|area| area.contains(&address)))
 }
 
 /// Frees an area with all that it holds. Nobody may use it any more.
@@ -119,21 +150,18 @@ pub(super) fn release(start: u64) {
     };
     withdraw(start..start + bytes);
     // Only now may others get the addresses.
-    AREAS.with(|areas| areas.list.retain(|(other, _)| *other != start));
+    AREAS.with(|areas| {
+        areas.list.retain(|(other, _)| *other != start);
+        areas.lost.retain(|area| area.start != start);
+        HAS_LOST.store(!areas.lost.is_empty(), SeqCst);
+    });
 }
 
 /// Frees the memory of some pages of the caller's area.
 pub(super) fn withdraw(pages: Range<u64>) {
-    let mut next = pages.start;
-    while next < pages.end {
-        with(|memory| {
-            let Memory { frames, space, .. } = memory;
-            for _ in 0..PAGES_A_TURN {
-                if let Some(frame) = space.take_next(&mut next, pages.end) {
-                    frames.free(frame, 1, Purpose::Programs);
-                }
-            }
-        });
+    let mut rest = pages.clone();
+    while let Some((entry, _)) = next_entry(&mut rest) {
+        paging::release(entry.swap(0, SeqCst));
     }
     on_changed(pages);
 }
@@ -142,7 +170,7 @@ pub(super) fn withdraw(pages: Range<u64>) {
 fn on_changed(pages: Range<u64>) {
     interrupts::without_interrupts(|| {
         let before = CHANGES.fetch_add(1, SeqCst);
-        if swap_seen(before + 1) == Some(before) && pages.end - pages.start <= FEW_BYTES {
+        if swap_seen(before + 1) == before && pages.end - pages.start <= FEW_BYTES {
             let pages = pages.step_by(PAGE_BYTES as usize);
             pages.for_each(|page| tlb::flush(VirtAddr::new_truncate(page)));
         } else {
@@ -151,13 +179,8 @@ fn on_changed(pages: Range<u64>) {
     });
 }
 
-fn swap_seen(changes: u64) -> Option<u64> {
-    Some(CHANGES_SEEN[CORE_INDEX.get()?()].swap(changes, SeqCst))
-}
-
-/// Tells cores apart from now on; until then, translations are forgotten every time.
-pub fn set_core_index(index: fn() -> usize) {
-    CORE_INDEX.call_once(|| index);
+fn swap_seen(changes: u64) -> u64 {
+    CHANGES_SEEN[cores::index()].swap(changes, SeqCst)
 }
 
 /// Has this core look at the page tables again before it uses programs' memory, if they have changed.
@@ -165,7 +188,7 @@ pub fn forget_translations() {
     // The thread must stay on its core meanwhile.
     interrupts::without_interrupts(|| {
         let changes = CHANGES.load(SeqCst);
-        if swap_seen(changes) != Some(changes) {
+        if swap_seen(changes) != changes {
             tlb::flush_all();
         }
     });

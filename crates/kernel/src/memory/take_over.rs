@@ -2,13 +2,13 @@
 
 use super::address_space::{self, AddressSpace, Protection, translate};
 use super::devices::Devices;
-use super::frames::{FRAME_BYTES, Frames, Purpose};
-use super::layout::{BIG_PAGE_BYTES, HEAP_BASE, PAGE_BYTES, to_direct};
+use super::frames::{Frames, Purpose};
+use super::layout::{BIG_PAGE_BYTES, PAGE_BYTES, to_direct};
 use super::owner::{MEMORY, Memory, with};
 use super::stacks::Slots;
 use super::{MemoryError, Range, RangeKind, heap, image, physical, relic};
 use crate::base::fixed::Vec;
-use crate::limits::HEAP_BYTES_MAX;
+use crate::base::memory_settings::MemorySettings;
 
 /// Never allocated: firmware data, and the page where cores start.
 const LOW_MEMORY_END: u64 = 1 << 20;
@@ -17,7 +17,7 @@ const LOW_MEMORY_END: u64 = 1 << 20;
 ///
 /// Starts on the boot loader's tables and stack; that stack stays usable until
 /// `reclaim_loader`.
-pub fn init(ranges: &[Range]) -> Result<(), MemoryError> {
+pub fn init(ranges: &[Range], settings: &MemorySettings) -> Result<(), MemoryError> {
     let mut frames = start_frames(ranges)?;
     let mut space = AddressSpace::new(&mut frames)?;
     let direct_bytes = memory_end(ranges).next_multiple_of(BIG_PAGE_BYTES);
@@ -36,8 +36,6 @@ pub fn init(ranges: &[Range]) -> Result<(), MemoryError> {
     map_running_stack(&mut space, &mut frames)?;
     space.activate();
     physical::set_mapped_end(direct_bytes);
-    let (heap_bytes, heap_page_bytes) = map_heap(&mut space, &mut frames)?;
-    heap::start(HEAP_BASE, heap_bytes);
     let mut kept = Vec::new();
     for range in ranges {
         kept.push(*range)
@@ -50,11 +48,14 @@ pub fn init(ranges: &[Range]) -> Result<(), MemoryError> {
         devices: Devices::new(),
         ranges: kept,
         direct_bytes,
-        heap_bytes,
-        heap_page_bytes,
     };
     MEMORY.with(|owner| owner.set(memory));
-    Ok(())
+    let total_bytes = ranges
+        .iter()
+        .filter(|it| it.is_memory())
+        .map(Range::bytes)
+        .sum();
+    heap::start(total_bytes, settings)
 }
 
 fn memory_end(ranges: &[Range]) -> u64 {
@@ -156,33 +157,6 @@ fn map_running_stack(space: &mut AddressSpace, frames: &mut Frames) -> Result<()
         }
     }
     Ok(())
-}
-
-/// Maps the heap, in big pages if possible: a quarter of memory, and more in a small machine.
-fn map_heap(space: &mut AddressSpace, frames: &mut Frames) -> Result<(u64, u64), MemoryError> {
-    const LEAST: u64 = 10 << 20;
-    /// What a node of a cluster needs, where it leaves most of the memory to others.
-    const USUAL: u64 = 30 << 20;
-    let free = frames.free_bytes();
-    let usual = USUAL.min(free * 2 / 5);
-    let bytes = (free / 4)
-        .max(usual)
-        .clamp(LEAST, HEAP_BYTES_MAX as u64)
-        .next_multiple_of(PAGE_BYTES);
-    if bytes >= 2 * BIG_PAGE_BYTES {
-        let bytes = bytes / BIG_PAGE_BYTES * BIG_PAGE_BYTES;
-        for offset in (0..bytes).step_by(BIG_PAGE_BYTES as usize) {
-            let run =
-                frames.allocate_run(BIG_PAGE_BYTES / FRAME_BYTES, BIG_PAGE_BYTES, Purpose::Heap)?;
-            space.map_big(frames, HEAP_BASE + offset, run, Protection::Write)?;
-        }
-        return Ok((bytes, BIG_PAGE_BYTES));
-    }
-    for offset in (0..bytes).step_by(PAGE_BYTES as usize) {
-        let frame = frames.allocate(Purpose::Heap)?;
-        space.map(frames, HEAP_BASE + offset, frame, Protection::Write)?;
-    }
-    Ok((bytes, PAGE_BYTES))
 }
 
 /// Frees the boot loader's memory, which must not be accessed afterwards.

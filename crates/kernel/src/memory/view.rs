@@ -3,7 +3,7 @@
 use crate::base::fixed::Vec;
 use crate::limits::MEMORY_RANGES_MAX;
 
-/// Every byte of memory is counted in exactly one of the fields below `total`.
+/// What the memory is used for.
 #[derive(Clone, Debug, Default)]
 pub struct MemoryView {
     /// Usable or reclaimable memory according to the memory map.
@@ -12,7 +12,11 @@ pub struct MemoryView {
     pub reserved_bytes: u64,
     pub free_bytes: u64,
     pub kernel_image_bytes: u64,
+    /// The heap's share: it can always grow to that, so tables are sized by it. It may use more.
     pub heap_bytes: u64,
+    pub heap_mapped_bytes: u64,
+    /// Not mapped yet, and not counted as free.
+    pub heap_kept_bytes: u64,
     pub heap_used_bytes: u64,
     pub heap_high_water_bytes: u64,
     /// Refused heap allocations.
@@ -22,6 +26,7 @@ pub struct MemoryView {
     pub dma_bytes: u64,
     /// Memory and code of compiled programs.
     pub programs_bytes: u64,
+    pub compressed_bytes: u64,
     /// The frame allocator's bitmap, and boot structures.
     pub other_bytes: u64,
     /// Mapped device registers; not RAM, so not part of the total.

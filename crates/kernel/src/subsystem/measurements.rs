@@ -83,8 +83,8 @@ fn visit_machine(around: &Around, visit: &mut Visit<'_>) {
         ),
         (
             "heap_total_bytes",
-            "Size of the heap.",
-            Level(memory.heap_bytes),
+            "Size that the heap can grow to.",
+            Level(memory.heap_used_bytes + around.machine.heap_free_bytes()),
         ),
         (
             "heap_used_bytes",

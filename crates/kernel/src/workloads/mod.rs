@@ -5,5 +5,6 @@ pub mod containers;
 pub mod guests;
 pub mod load;
 pub mod name;
+pub mod reclaim;
 pub mod schedule;
 pub mod wasi;

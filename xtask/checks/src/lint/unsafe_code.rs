@@ -7,7 +7,8 @@ use super::tokens::{Kind, Token, matches_at};
 pub const NAME: &str = "unsafe";
 
 /// The only folders with unsafe code; the compiler has to promise its library what the kernel checks.
-const FOLDERS: [&str; 4] = [
+const FOLDERS: [&str; 5] = [
+    "crates/allocators/src/",
     "crates/compiler/src/",
     "crates/guest/src/arch.rs",
     "crates/kernel/src/arch/",

@@ -1,6 +1,6 @@
 //! `bench containers`: the same programs in RayOS, in Wasmtime on Linux, and as native processes there.
 
-mod node;
+pub mod node;
 mod programs;
 
 use std::cell::{Cell, RefCell};
@@ -40,7 +40,11 @@ type Measure = fn(&System, &mut Node, &Namespace) -> anyhow::Result<f64>;
 pub fn bench() -> anyhow::Result<Bench> {
     let scratch = Scratch::new().context("cannot create a temporary directory")?;
     let modules = programs::modules(scratch.path())?;
-    let rayos = Rc::new(RefCell::new(Node::boot_rayos(&modules)?));
+    let rayos = Rc::new(RefCell::new(Node::boot_rayos(
+        &modules,
+        (node::MEMORY_MIB, node::DISK_MIB),
+        "",
+    )?));
     let linux = Rc::new(RefCell::new(Node::boot_linux(&modules)?));
     let [rayos, wasmtime, native] = [
         ("RayOS", Runtime::RayOs, rayos),

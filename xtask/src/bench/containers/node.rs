@@ -17,8 +17,8 @@ use crate::qemu::devices::{Device, Role};
 use crate::{compile, workspace};
 
 const WITHIN: Duration = Duration::from_secs(120);
-const MEMORY_MIB: u32 = 1024;
-const DISK_MIB: usize = 128;
+pub const MEMORY_MIB: u32 = 1024;
+pub const DISK_MIB: usize = 128;
 const TOKEN: &str = "benchmark-of-containers";
 /// The seeds of a performance run, and its iterations.
 const COREMARK_ARGUMENTS: &str = "0 0 0x66 6000";
@@ -49,17 +49,25 @@ pub struct Node {
 }
 
 impl Node {
-    pub fn boot_rayos(modules: &[(&str, PathBuf)]) -> anyhow::Result<(Node, Namespace)> {
+    pub fn boot_rayos(
+        modules: &[(&str, PathBuf)],
+        (memory_mib, disk_mib): (u32, usize),
+        settings: &str,
+    ) -> anyhow::Result<(Node, Namespace)> {
         let namespace = network()?;
         let disks = workspace::cache().join("bench-disks");
-        let image = Image::make(&disks, "containers.img", DISK_MIB)?;
+        let image = Image::make(&disks, "containers.img", disk_mib)?;
         let mut codes = Vec::new();
         for (_, module) in modules {
             codes.push(compile::program(module, &module.with_extension("native"))?);
         }
+        // Only uploads need it, and it would close the store.
+        let token = modules
+            .first()
+            .map_or(String::new(), |_| format!("token={TOKEN}"));
         let shape = shape(&namespace)
-            .memory_mib(MEMORY_MIB)
-            .setting(&format!("ip={GUEST}/{PREFIX} token={TOKEN}"))
+            .memory_mib(memory_mib)
+            .setting(&format!("ip={GUEST}/{PREFIX} {token} {settings}"))
             .setting(&compile::trust_all(&codes))
             .virtio(Device::new("disk0", Role::Disk(image.path().to_path_buf())));
         let mut guest = Guest::boot_rayos(shape)?;
@@ -95,7 +103,7 @@ impl Node {
         Ok((Node::paused(guest, None)?, namespace))
     }
 
-    fn paused(mut guest: Guest, image: Option<Image>) -> anyhow::Result<Node> {
+    pub fn paused(mut guest: Guest, image: Option<Image>) -> anyhow::Result<Node> {
         guest.pause()?;
         Ok(Node {
             guest,

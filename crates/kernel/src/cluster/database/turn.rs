@@ -84,7 +84,7 @@ impl Database {
         if self.facts.memory_bytes == 0 {
             let memory = around.memory();
             let reserved: u64 = around.subsystems().map(|it| it.reserved_bytes()).sum();
-            let free = memory.heap_bytes - memory.heap_used_bytes;
+            let free = memory.heap_bytes.saturating_sub(memory.heap_used_bytes);
             self.facts.memory_bytes = free.saturating_sub(reserved);
             self.clients = Clients::new(self.facts.memory_bytes as usize / CLIENTS_PART);
         }

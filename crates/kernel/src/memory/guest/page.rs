@@ -21,6 +21,22 @@ impl Page {
         source::to_direct(self.physical) as *mut u8
     }
 
+    /// Moves to a higher frame if one is free. No processor may reach the page.
+    pub fn maybe_move_up(&mut self) -> bool {
+        let Some(higher) = source::take_above(self.physical) else {
+            return false;
+        };
+        let old = core::mem::replace(self, Self { physical: higher });
+        // SAFETY: both are whole pages that nobody else uses.
+        unsafe {
+            self.start()
+                .copy_from_nonoverlapping(old.start(), PAGE_BYTES)
+        };
+        drop(old);
+        unreserve(1);
+        true
+    }
+
     fn clear(&self) {
         // SAFETY: the page is mapped, and no guest reaches it yet or any more.
         unsafe { self.start().write_bytes(0, PAGE_BYTES) };
@@ -37,42 +53,57 @@ impl Drop for Page {
 pub use source::{maybe_reserve, unreserve};
 
 #[cfg(target_os = "none")]
-mod source {
-    use crate::memory::frames::{FRAME_BYTES, Purpose::Programs};
+pub mod source {
+    use crate::memory::frames::{FRAME_BYTES, Purpose::Compressed};
     pub use crate::memory::layout::to_direct;
     use crate::memory::owner::with;
+    use crate::memory::paging::{FAULT_FLOOR_BYTES, maybe_make_room};
 
     /// Stays free for the node's own devices and stacks.
     const SPARED_BYTES: u64 = 8 << 20;
 
     pub fn maybe_reserve(count: usize) -> bool {
-        with(|memory| {
-            memory.frames.free_bytes() >= count as u64 * FRAME_BYTES + SPARED_BYTES
-                && memory.frames.maybe_reserve(count as u64, Programs)
-        }) == Some(true)
+        with(|memory| memory.frames.maybe_reserve(count as u64, SPARED_BYTES)) == Some(true)
+    }
+
+    /// Reserves the frame of a compressed page.
+    pub fn maybe_reserve_again() -> bool {
+        maybe_make_room(FAULT_FLOOR_BYTES + FRAME_BYTES)
+            && with(|memory| memory.frames.maybe_reserve(1, 0)) == Some(true)
     }
 
     pub fn unreserve(count: usize) {
-        with(|memory| memory.frames.unreserve(count as u64, Programs));
+        with(|memory| memory.frames.unreserve(count as u64));
     }
 
     pub fn take() -> Option<u64> {
-        with(|memory| {
-            memory.frames.unreserve(1, Programs);
-            memory.frames.allocate(Programs).ok()
-        })?
+        with(|memory| memory.frames.allocate_reserved())?
+    }
+
+    pub fn take_above(physical: u64) -> Option<u64> {
+        with(|memory| memory.frames.allocate_above(physical))?
     }
 
     pub fn give_back(physical: u64) {
+        with(|memory| memory.frames.free_reserved(physical));
+    }
+
+    /// The address of a frame for compressed pages.
+    pub fn take_slab() -> Option<usize> {
+        Some(to_direct(with(|memory| memory.frames.allocate(Compressed))?.ok()?) as usize)
+    }
+
+    pub fn free_slab(address: usize) {
         with(|memory| {
-            memory.frames.free(physical, 1, Programs);
-            memory.frames.maybe_reserve(1, Programs)
+            memory
+                .frames
+                .free(address as u64 - to_direct(0), 1, Compressed)
         });
     }
 }
 
 #[cfg(not(target_os = "none"))]
-mod source {
+pub mod source {
     use alloc::boxed::Box;
 
     #[repr(C, align(4096))]
@@ -86,7 +117,23 @@ mod source {
         true
     }
 
+    pub const fn maybe_reserve_again() -> bool {
+        true
+    }
+
     pub const fn unreserve(_: usize) {}
+
+    pub const fn take_above(_: u64) -> Option<u64> {
+        None
+    }
+
+    pub fn take_slab() -> Option<usize> {
+        take().map(|address| address as usize)
+    }
+
+    pub fn free_slab(address: usize) {
+        give_back(address as u64);
+    }
 
     pub fn take() -> Option<u64> {
         Some(Box::into_raw(Box::new(Frame([0xaa; super::PAGE_BYTES]))) as u64)

@@ -1,7 +1,25 @@
 //! `mem`: memory use.
 
-use crate::base::report::Report;
+use crate::base::job::Order;
+use crate::base::prng::Prng;
+use crate::base::report::{Report, Value};
+use crate::base::time::Duration;
+use crate::memory::allocators::region::STRATEGIES;
+use crate::memory::allocators::trace::Trace;
+use crate::memory::control::control;
 use crate::subsystem::*;
+use alloc::vec::Vec;
+
+const BENCH_ALLOCATIONS: usize = 5000;
+const BENCH_LIMIT: Duration = Duration::from_secs(120);
+const REGION_MIB: Argument = optional(
+    "MIB",
+    Word::Number {
+        least: 2,
+        most: 16_384,
+    },
+);
+const NO_ROOM: &str = "not enough free memory for the region; see mem";
 
 pub const ROWS: Rows = &[command(
     Group::Machine,
@@ -11,6 +29,9 @@ pub const ROWS: Rows = &[command(
     actions! {
         "status" [] "show what the memory is used for", LOOK, look(status);
         "map" [] "show the physical memory map and the kernel's mappings", LOOK, look(map);
+        "pools" [] "show the slabs by the size of their objects", LOOK, look(pools);
+        "strategies" [] "list the allocation strategies", LOOK, look(strategies);
+        "bench" [REGION_MIB] "compare the strategies in a region of that size", ADMINISTER, change(bench);
     },
 )];
 
@@ -22,14 +43,20 @@ fn status(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Fail
         .count("total_bytes", memory.total_bytes)
         .count("free_bytes", memory.free_bytes)
         .count("kernel_image_bytes", memory.kernel_image_bytes)
-        .count("heap_bytes", memory.heap_bytes)
+        .count(
+            "heap_bytes",
+            memory.heap_mapped_bytes + memory.heap_kept_bytes,
+        )
         .count("page_tables_bytes", memory.page_tables_bytes)
         .count("stacks_bytes", memory.stacks_bytes)
         .count("dma_bytes", memory.dma_bytes)
         .count("programs_bytes", memory.programs_bytes)
+        .count("compressed_bytes", memory.compressed_bytes)
         .count("other_bytes", memory.other_bytes);
     report
         .fields("heap")
+        .count("heap_share_bytes", memory.heap_bytes)
+        .count("heap_mapped_bytes", memory.heap_mapped_bytes)
         .count("heap_used_bytes", memory.heap_used_bytes)
         .count("heap_high_water_bytes", memory.heap_high_water_bytes)
         .count("heap_refused", memory.heap_refused);
@@ -58,4 +85,65 @@ fn map(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure
         });
     }
     Ok(())
+}
+
+fn pools(_: &Call<'_>, _: &Around, report: &mut Report) -> Result<(), Failure> {
+    let visit_pools = control()?.visit_pools;
+    let mut table = report.table(
+        "pools",
+        columns![owner object_bytes objects size_bytes used_ratio],
+    );
+    visit_pools(&mut |pool| {
+        let (of, to) = ((pool.objects * pool.object_bytes) as u64, pool.bytes as u64);
+        if to > 0 {
+            table.row(
+                cells! { pool.owner, pool.object_bytes, pool.objects, to, Value::Ratio { of, to } },
+            );
+        }
+    });
+    Ok(())
+}
+
+fn strategies(_: &Call<'_>, _: &Around, report: &mut Report) -> Result<(), Failure> {
+    let mut table = report.table("strategies", columns![strategy time used_for]);
+    for strategy in &STRATEGIES {
+        table.row(cells! { strategy.name, strategy.time, strategy.used_for });
+    }
+    Ok(())
+}
+
+/// Replays the same random calls with each strategy.
+fn bench(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
+    control()?;
+    let (bytes, clock) = (
+        (call.number(0).unwrap_or(2) as usize) << 20,
+        around.machine.watch(),
+    );
+    let mut memory = Vec::new();
+    // The calls and their times take less than 1 MiB.
+    if bytes + (1 << 20) > around.spare_bytes() || memory.try_reserve_exact(bytes / 8).is_err() {
+        return Err(NO_ROOM.into());
+    }
+    let job = around.start_job(Order::long(Duration::from_secs(1)), move || {
+        memory.resize(bytes / 8, 0);
+        let mut prng = Prng::new(1);
+        let trace = Trace::random(BENCH_ALLOCATIONS, |bound| prng.below(bound));
+        let costs =
+            STRATEGIES.map(|it| trace.cost(&mut *(it.manage)(&mut memory), || clock().as_nanos()));
+        (trace.peak_bytes, costs)
+    })?;
+    Ok(Then::wait(BENCH_LIMIT, async |mut cx| {
+        let (peak_bytes, costs) = job.await?;
+        cx.show(|report| {
+            let mut table =
+                report.table("calls", columns![strategy median_ns worst_ns waste_bytes]);
+            for (strategy, cost) in STRATEGIES.iter().zip(costs.iter().map(Option::as_ref)) {
+                table.row(cells! {
+                    strategy.name, cost.map(|it| it.median_ps / 1000), cost.map(|it| it.worst_ns),
+                    cost.map(|it| it.touched_bytes - peak_bytes)
+                });
+            }
+        });
+        Ok(())
+    }))
 }

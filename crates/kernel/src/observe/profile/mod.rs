@@ -4,6 +4,7 @@
 
 mod commands;
 mod comparing;
+mod heap;
 mod names;
 pub(super) mod pprof;
 mod rule;
@@ -31,7 +32,7 @@ limits! {
 }
 
 pub const ENTRY: Entry = Entry {
-    commands: &[commands::ROWS],
+    commands: &[commands::ROWS, heap::ROWS],
     limits: &[OWN],
     routes: &[commands::PPROF_ROUTE],
     ..Entry::of(|around| Box::new(Profiles::new(around)))

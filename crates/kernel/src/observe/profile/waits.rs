@@ -27,6 +27,11 @@ const ALLOCATING: [&str; 7] = [
     "<rayos_kernel::memory::heap",
 ];
 
+pub fn allocates_for_others(names: Names, frame: u32) -> bool {
+    let name = names.of(frame).to_string();
+    ALLOCATING.iter().any(|start| name.starts_with(start))
+}
+
 pub fn locks(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
     let mut sites = Vec::new();
     profiler(around)?.visit_locks(&mut |site| sites.push(*site));
@@ -83,10 +88,9 @@ pub fn memory(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), 
     profiler.visit_heap(&mut |bytes, frames| {
         let mut frames = frames.iter().map(|frame| names.function_at(*frame));
         let mut allocates = |function: u32| {
-            *allocating.entry(function).or_insert_with(|| {
-                let name = names.of(function).to_string();
-                ALLOCATING.iter().any(|start| name.starts_with(start))
-            })
+            *allocating
+                .entry(function)
+                .or_insert_with(|| allocates_for_others(names, function))
         };
         let site = frames.find(|function| !allocates(*function));
         tree.add_many(site.into_iter(), (bytes / KIB) as u32);

@@ -147,6 +147,8 @@ pub struct Containers {
     ports: ServicePorts,
     /// For interpreted programs, and for compiled ones.
     memory_bytes: [usize; 2],
+    /// Of the memory for compiled ones; above 100 while cold pages are compressed.
+    pub(super) overcommit_percent: usize,
     counters: Counters,
 }
 
@@ -173,6 +175,7 @@ impl Containers {
                 (memory.heap_bytes / HEAP_OVER_PROGRAMS) as usize,
                 (memory.free_bytes - memory.free_bytes / FREE_OVER_OTHERS) as usize,
             ],
+            overcommit_percent: 100,
             counters: Counters::default(),
         }
     }
@@ -218,11 +221,11 @@ impl Containers {
         let alike = |it: &&Container| it.program.as_ref().is_some_and(has_such);
         let taken = self.all.iter().filter(alike).map(|it| it.reserved_bytes);
         // Volumes lie in the heap.
-        let volumes = match is_compiled {
-            true => 0,
-            false => self.volumes.reserved_bytes(),
+        let (bytes, volumes) = match is_compiled {
+            true => (self.memory_bytes[1] * self.overcommit_percent / 100, 0),
+            false => (self.memory_bytes[0], self.volumes.reserved_bytes()),
         };
-        self.memory_bytes[usize::from(is_compiled)].saturating_sub(taken.sum::<usize>() + volumes)
+        bytes.saturating_sub(taken.sum::<usize>() + volumes)
     }
 
     /// Is the name free?

@@ -8,13 +8,13 @@ use super::migration::native::Opened;
 use super::migration::transit::{self, Innards, Transit};
 use super::program::{Code, Running, TABLE_ELEMENTS_MAX, TABLES_MAX, Trouble, Turn, ask, check};
 use super::{sections, slices};
-use crate::arch::core_local;
 use crate::arch::fiber::{self, Fiber, Text};
 use crate::base::digest::{Digest, Hashed, Hex};
 use crate::memory::free_bytes;
 use crate::memory::instances::stack;
 use crate::memory::native::{engine, load};
-use crate::memory::programs::{forget_translations, set_core_index};
+use crate::memory::paging::is_compressing;
+use crate::memory::programs::{forget_translations, is_lost};
 use crate::workloads::wasi::{Arguments, EXIT, Function, IMPORTS, MODULE, Stop, World};
 use alloc::boxed::Box;
 use alloc::format;
@@ -39,6 +39,7 @@ pub const TICKS: u64 = 2;
 const PAGE_BYTES: u64 = 64 << 10;
 /// Compiled code begins with this.
 const MAGIC: &[u8] = b"\x7fELF";
+const LOST: &str = "out of memory: its compressed pages no longer fit into the node";
 
 static TRUSTED: Once<Vec<Digest>> = Once::new();
 /// Each has an engine of its own.
@@ -80,6 +81,7 @@ struct Shared {
     stop: Option<Stop>,
     /// Once the call has ended.
     result: Option<wasmtime::Result<()>>,
+    memory_start: u64,
     memory_bytes: usize,
 }
 
@@ -128,7 +130,6 @@ impl Program {
     ) -> wasmtime::Result<Self> {
         slices::start().map_err(|error| Error::msg(error.to_string()))?;
         let linker = shared.try_call_once(|| linker(&engine(stack_bytes)?))?;
-        set_core_index(core_local::index);
         forget_translations();
         let (module, trap) = load(linker.engine(), code, digest)?;
         check(
@@ -191,7 +192,7 @@ impl Code for Program {
 
     fn start(&self, world: World, memory_bytes_max: usize) -> Result<Box<dyn Running>, Trouble> {
         let (least, free) = ((self.memory_bytes + STACK_BYTES) as u64, free_bytes());
-        if least > free {
+        if least > free && !is_compressing() {
             return Err(format!(
                 "the program needs {} MiB, and {} MiB are free; give the node more memory",
                 least.div_ceil(1 << 20),
@@ -215,6 +216,11 @@ fn call(ready: InstancePre<Inside>, inside: Inside) -> wasmtime::Result<()> {
     store.limiter(|inside| inside);
     let instance = ready.instantiate(&mut store)?;
     store.data_mut().memory = instance.get_memory(&mut store, "memory");
+    let start = store
+        .data()
+        .memory
+        .map_or(0, |it| it.data_ptr(&store) as u64);
+    store.data().shared.lock().memory_start = start;
     let entry = instance.get_typed_func::<(), ()>(&mut store, "_start")?;
     store.data_mut().instance = Some(instance);
     loop {
@@ -222,7 +228,11 @@ fn call(ready: InstancePre<Inside>, inside: Inside) -> wasmtime::Result<()> {
             store.data().shared.lock().stop = Some(Stop::Waits(None));
             fiber::suspend().map_err(|_| Error::msg("the program was stopped"))?;
         }
-        entry.call(&mut store, ())?;
+        let result = entry.call(&mut store, ());
+        if is_lost(start) {
+            return Err(Error::msg(LOST));
+        }
+        result?;
         if !ask_transit(&mut store, |it, _| Some(it.is_unwinding()))? {
             return Ok(());
         }
@@ -244,6 +254,9 @@ fn ask_transit(
         return Ok(false);
     };
     let answer = ask(&mut transit, &mut Opened(instance, &mut store));
+    if is_lost(store.as_context().data().shared.lock().memory_start) {
+        return Err(Error::msg(LOST));
+    }
     if let Some(world) = &mut store.as_context().data().shared.lock().world {
         world.transit = Some(transit).filter(|it| !it.is_over());
     }
@@ -301,6 +314,9 @@ fn answer(
     };
     let (bytes, inside) = memory.data_and_store_mut(caller);
     let shared = &mut *inside.shared.lock();
+    if is_lost(shared.memory_start) {
+        return Poll::Ready(Err(Error::msg(LOST)));
+    }
     let Some(world) = &mut shared.world else {
         return Poll::Ready(Err(Error::msg("the program has lost its world")));
     };
@@ -386,16 +402,18 @@ impl Running for Instance {
         slices::begin();
         call.resume(TICKS);
         slices::end();
-        let (world, stop, result) = {
+        let (world, stop, result, has_lost) = {
             let shared = &mut *self.shared.lock();
             (
                 shared.world.take(),
                 shared.stop.take(),
                 shared.result.take(),
+                is_lost(shared.memory_start),
             )
         };
         self.world = world;
         let turn = match (result, stop) {
+            (None, _) if has_lost => Turn::Failed(LOST.into()),
             (None, Some(Stop::Waits(until))) => return Turn::Waits(until),
             (None, _) => return Turn::Spent,
             (Some(Ok(())), _) => Turn::Exited(0),

@@ -47,6 +47,7 @@ use crate::base::subject::Subject;
 use crate::base::time::Instant;
 use crate::cluster::bulk::BulkId;
 use crate::limits::JOBS_MAX;
+use crate::memory::sweep::{Aim, Swept};
 use crate::net::stations::STATION_BYTES_MAX;
 use crate::security::Security;
 use crate::subsystem::{Around, Entry, Failure, Reply, Subsystem, Wanted};
@@ -104,6 +105,15 @@ impl Guests {
 
     fn running(&self) -> impl Iterator<Item = &Running> {
         self.all.iter().filter_map(Guest::running)
+    }
+
+    /// For a job: sweeps the memory of one of the running machines. The end of the job wakes the control loop.
+    pub(super) fn sweeper(
+        &self,
+        index: usize,
+    ) -> Option<impl FnOnce(Aim, u64) -> Swept + Send + use<>> {
+        let machine = self.running().nth(index)?.machine.clone();
+        Some(move |aim, from| machine.board.lock().memory.sweep(aim, from))
     }
 
     fn check_new(&mut self, settings: &Settings) -> Result<(), Failure> {

@@ -1,0 +1,104 @@
+//! Replays the files of `heap-debug=trace` that it is given, with every allocator.
+
+extern crate alloc;
+
+#[allow(dead_code, reason = "the kernel uses the rest")]
+#[path = "../../kernel/src/memory/allocators/mod.rs"]
+mod allocators;
+
+use allocators::region::{Region, STRATEGIES};
+use allocators::trace::Trace;
+use std::alloc::{GlobalAlloc, Layout};
+use std::ptr::NonNull;
+use std::time::Instant;
+use talc::base::{Talc, binning::DefaultBinning};
+use talc::source::Manual;
+
+const REGION_BYTES: usize = 64 << 20;
+
+macro_rules! peer {
+    ($kind:ty, |$it:ident, $block:ident, $layout:ident| $allocate:expr, $free:expr) => {
+        impl Region for $kind {
+            #[allow(unused_unsafe)]
+            fn allocate(&mut self, $layout: Layout) -> Option<usize> {
+                let $it = self;
+                // SAFETY: a trace has no empty layout.
+                unsafe { $allocate }.map(|block| block.as_ptr() as usize)
+            }
+
+            /// # Safety
+            ///
+            /// See the trait.
+            unsafe fn free(&mut self, address: usize, $layout: Layout) {
+                // SAFETY: by the contract.
+                unsafe {
+                    let ($it, $block) = (self, NonNull::new_unchecked(address as *mut u8));
+                    $free
+                }
+            }
+        }
+    };
+}
+
+peer!(
+    linked_list_allocator::Heap,
+    |it, block, layout| it.allocate_first_fit(layout).ok(),
+    it.deallocate(block, layout)
+);
+peer!(Talc<Manual, DefaultBinning>, |it, block, layout| it.allocate(layout), it.deallocate(block.as_ptr(), layout));
+peer!(
+    buddy_system_allocator::Heap<32>,
+    |it, block, layout| it.alloc(layout).ok(),
+    it.dealloc(block, layout)
+);
+peer!(
+    mimalloc::MiMalloc,
+    |it, block, layout| NonNull::new(it.alloc(layout)),
+    it.dealloc(block.as_ptr(), layout)
+);
+
+fn main() -> std::io::Result<()> {
+    let (mut memory, begun) = (vec![1; REGION_BYTES / 8], Instant::now());
+    for file in std::env::args().skip(1) {
+        let bytes = std::fs::read(&file)?;
+        let trace = Trace::new(bytes.as_chunks().0.iter().copied().map(u64::from_le_bytes));
+        println!(
+            "\n{file}: {} calls, at most {} KiB in use",
+            trace.recorded,
+            trace.peak_bytes >> 10
+        );
+        println!(
+            "{:24}{:>10}{:>10}{:>10}",
+            "allocator", "median ns", "worst ns", "waste KiB"
+        );
+        let show = |name: &str, region: &mut dyn Region| {
+            let cost = trace
+                .cost(region, || begun.elapsed().as_nanos() as u64)
+                .expect("the trace fits");
+            let (median, waste) = (
+                cost.median_ps as f64 / 1000.0,
+                (cost.touched_bytes - trace.peak_bytes) >> 10,
+            );
+            println!("{name:24}{median:10.1}{:10}{waste:10}", cost.worst_ns);
+        };
+        for strategy in STRATEGIES {
+            show(strategy.name, &mut *(strategy.manage)(&mut memory));
+        }
+        let start = memory.as_mut_ptr().cast::<u8>();
+        // SAFETY: one allocator after the other has the memory.
+        unsafe {
+            show(
+                "linked_list_allocator",
+                &mut linked_list_allocator::Heap::new(start, REGION_BYTES),
+            );
+            let mut talc = Talc::<_, DefaultBinning>::new(Manual);
+            talc.claim(start, REGION_BYTES);
+            show("talc", &mut talc);
+            let mut buddy = buddy_system_allocator::Heap::<32>::new();
+            buddy.init(start as usize, REGION_BYTES);
+            show("buddy_system_allocator", &mut buddy);
+        }
+        show("mimalloc", &mut mimalloc::MiMalloc);
+    }
+    Ok(())
+}

@@ -1,0 +1,77 @@
+//! The settings of the heap and of memory compression.
+
+pub const OVERCOMMIT_PERCENT_MAX: u64 = 1000;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum HeapDebug {
+    Off,
+    Check,
+    Trace,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum CompressionLevel {
+    None,
+    /// LZ4.
+    Fast,
+    /// Deflate for the pages that LZ4 does not halve.
+    Balanced,
+    /// The smaller of both.
+    Best,
+}
+
+impl CompressionLevel {
+    pub const ALL: [Self; 4] = [Self::None, Self::Fast, Self::Balanced, Self::Best];
+    pub const NAMES: [&str; 4] = ["none", "fast", "balanced", "best"];
+
+    pub fn parse(name: &str) -> Result<Self, &'static str> {
+        let index = Self::NAMES.iter().position(|it| *it == name);
+        Ok(Self::ALL[index.ok_or("must be none, fast, balanced or best")?])
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct MemorySettings {
+    /// The share of the heap; `None` leaves it to the size of the machine.
+    pub heap_bytes: Option<u64>,
+    pub heap_debug: HeapDebug,
+    pub compression: CompressionLevel,
+    /// What compiled containers may ask for while compression is on.
+    pub overcommit_percent: u64,
+}
+
+impl MemorySettings {
+    pub const USUAL: Self = Self {
+        heap_bytes: None,
+        heap_debug: HeapDebug::Off,
+        compression: CompressionLevel::None,
+        overcommit_percent: 200,
+    };
+}
+
+pub fn parse_heap(value: &str) -> Result<u64, &'static str> {
+    let mebibytes = value
+        .strip_suffix('M')
+        .and_then(|it| it.parse::<u32>().ok());
+    let bytes = mebibytes
+        .filter(|it| *it >= 20)
+        .map(|it| u64::from(it) << 20);
+    bytes.ok_or("must be a size of at least 20M")
+}
+
+pub fn parse_heap_debug(value: &str) -> Result<HeapDebug, &'static str> {
+    match value {
+        "off" => Ok(HeapDebug::Off),
+        "check" => Ok(HeapDebug::Check),
+        "trace" => Ok(HeapDebug::Trace),
+        _ => Err("must be off, check or trace"),
+    }
+}
+
+pub fn parse_overcommit(value: &str) -> Result<u64, &'static str> {
+    let percent = value
+        .parse()
+        .ok()
+        .filter(|it| (100..=OVERCOMMIT_PERCENT_MAX).contains(it));
+    percent.ok_or("must be a percentage from 100 to 1000")
+}

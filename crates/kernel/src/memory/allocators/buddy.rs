@@ -1,0 +1,140 @@
+//! A buddy allocator that never touches the memory that it manages.
+//!
+//! A bitmap has the free units. A binary tree above its words has the largest free, aligned block below each node, so
+//! blocks are found and merged in logarithmic time. The unused end of a block stays free.
+
+use core::ops::Range;
+
+const WORD_ORDER: u32 = 6;
+/// The bits of a word at which blocks of order 1, 2 ... begin.
+const STARTS: [u64; WORD_ORDER as usize] = [
+    0x5555_5555_5555_5555,
+    0x1111_1111_1111_1111,
+    0x0101_0101_0101_0101,
+    0x0001_0001_0001_0001,
+    0x0000_0001_0000_0001,
+    1,
+];
+
+#[derive(Debug)]
+pub struct Buddy<'a> {
+    /// A set bit is a free unit.
+    words: &'a mut [u64],
+    /// The order of the largest block plus 1, or 0. The root is at 1, and the second half is for the words.
+    tree: &'a mut [u8],
+}
+
+impl<'a> Buddy<'a> {
+    pub const fn words_for(units: usize) -> usize {
+        units.div_ceil(4 * 64).next_power_of_two() * 5
+    }
+
+    /// Starts without free units; `storage` has the length that `words_for` gives.
+    pub fn new(storage: &'a mut [u64]) -> Self {
+        storage.fill(0);
+        let (words, tree) = storage.split_at_mut(storage.len() / 5 * 4);
+        // SAFETY: all values are valid for both types.
+        let (_, tree, _) = unsafe { tree.align_to_mut() };
+        Self { words, tree }
+    }
+
+    /// Marks units as free or used, as far as they exist; returns how many have changed.
+    #[inline]
+    pub fn mark(&mut self, units: Range<usize>, is_free: bool) -> usize {
+        let (mut next, end) = (units.start, units.end.min(self.words.len() * 64));
+        let mut changed = 0;
+        while next < end {
+            let (index, count) = (next / 64, (end - next).min(64 - next % 64));
+            let (old, mask) = (self.words[index], u64::MAX >> (64 - count) << (next % 64));
+            let flipped = mask & if is_free { !old } else { old };
+            changed += if flipped == mask {
+                count
+            } else {
+                flipped.count_ones() as usize
+            };
+            self.words[index] ^= flipped;
+            self.merge(index);
+            next += count;
+        }
+        changed
+    }
+
+    fn merge(&mut self, index: usize) {
+        let mut rank = blocks_of(self.words[index]).count() as u8;
+        let (mut node, mut whole) = (self.words.len() + index, WORD_ORDER as u8 + 1);
+        while node > 0 && self.tree[node] != rank {
+            self.tree[node] = rank;
+            let buddy = self.tree[node ^ 1];
+            rank = rank.max(buddy) + u8::from(rank.min(buddy) == whole);
+            (node, whole) = (node / 2, whole + 1);
+        }
+    }
+
+    /// The lowest free block of at least so many units; it is aligned to its size.
+    #[inline]
+    pub fn lowest(&self, units: usize) -> Option<usize> {
+        let order = units.next_power_of_two().ilog2();
+        if u32::from(self.tree[1]) <= order {
+            return None;
+        }
+        let above_words = order.saturating_sub(WORD_ORDER);
+        let mut node = 1;
+        while node << above_words < self.words.len() {
+            node = 2 * node + usize::from(u32::from(self.tree[2 * node]) <= order);
+        }
+        let index = (node << above_words) - self.words.len();
+        let starts = blocks_of(self.words[index]).nth(order.min(WORD_ORDER) as usize)?;
+        Some(index * 64 + starts.trailing_zeros() as usize)
+    }
+
+    /// The highest free unit.
+    pub fn highest(&self) -> Option<usize> {
+        let mut node = 1;
+        while node < self.words.len() {
+            node = 2 * node + usize::from(self.tree[2 * node + 1] != 0);
+        }
+        let index = node - self.words.len();
+        Some(index * 64 + self.words[index].checked_ilog2()? as usize)
+    }
+
+    /// The lowest free run of any alignment. This takes linear time.
+    pub fn lowest_run(&self, units: usize) -> Option<usize> {
+        let mut start = self.lowest(1)?;
+        let mut next = start;
+        while next - start < units {
+            let rest = self.words.get(next / 64)? >> (next % 64);
+            if rest & 1 == 1 {
+                next += rest.trailing_ones() as usize;
+            } else {
+                next += (rest.trailing_zeros() as usize).min(64 - next % 64);
+                start = next;
+            }
+        }
+        Some(start)
+    }
+
+    /// The size of the largest free block.
+    pub fn largest(&self) -> usize {
+        1 << self.tree[1] >> 1
+    }
+
+    /// The number of free blocks of this size, a power of two from 64 on.
+    pub fn count(&self, units: usize) -> usize {
+        let first = self.words.len() * 64 / units;
+        let nodes = self.tree[first..2 * first].iter();
+        nodes
+            .filter(|rank| u32::from(**rank) > units.ilog2())
+            .count()
+    }
+}
+
+/// Where free blocks of order 0, 1 ... begin in a word, as long as it has any.
+#[inline]
+fn blocks_of(mut starts: u64) -> impl Iterator<Item = u64> {
+    (0..WORD_ORDER as usize + 1).map_while(move |order| {
+        if let Some(half) = order.checked_sub(1) {
+            starts &= starts >> (1 << half) & STARTS[half];
+        }
+        (starts != 0).then_some(starts)
+    })
+}

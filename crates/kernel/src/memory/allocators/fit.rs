@@ -1,0 +1,227 @@
+//! Blocks of any size, found by TLSF, best fit or first fit.
+//!
+//! Free blocks are in two-level segregated lists (Masmano et al., ECRTS 2004). Used blocks have no header: a bitmap
+//! marks the edges of the free ones. So only free memory is ever read, and the managed range may have unmapped holes.
+//!
+//! Invariant: no two free blocks touch.
+
+use core::alloc::Layout;
+
+const BINS_A_LEVEL: usize = 32;
+const LEVELS: usize = 29;
+const NONE: u32 = u32::MAX;
+/// TLSF looks at so many blocks that may fit before it takes one that must.
+const TRIES: usize = 3;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Search {
+    /// A good fit in constant time.
+    Tlsf,
+    /// The smallest block.
+    Best,
+    /// The lowest block.
+    First,
+}
+
+/// In the first unit of a free block; the last unit repeats `units`.
+#[derive(Clone, Copy)]
+struct Node {
+    previous: u32,
+    next: u32,
+    units: u32,
+    bin: u32,
+}
+
+/// Sizes are rounded up to `UNIT` bytes, a power of two from 16 on.
+pub struct Fit<'a, const UNIT: usize> {
+    /// The address of unit 0, which is never free, so that every block has a neighbour.
+    base: usize,
+    edges: &'a mut [u64],
+    levels: u32,
+    bins: [u32; LEVELS],
+    heads: [u32; LEVELS * BINS_A_LEVEL],
+    free_units: usize,
+}
+
+const fn bin_of(units: u32) -> usize {
+    let shift = (units | BINS_A_LEVEL as u32).ilog2() - BINS_A_LEVEL.ilog2();
+    shift as usize * BINS_A_LEVEL + (units >> shift) as usize
+}
+
+impl<'a, const UNIT: usize> Fit<'a, UNIT> {
+    pub const fn words_for(bytes: usize) -> usize {
+        (bytes / UNIT + 2).div_ceil(64)
+    }
+
+    /// Has no memory until `free` gives it some. `edges` has the length that `words_for` gives.
+    pub fn new(start: usize, edges: &'a mut [u64]) -> Self {
+        edges.fill(0);
+        Self {
+            base: start - UNIT,
+            edges,
+            levels: 0,
+            bins: [0; LEVELS],
+            heads: [NONE; LEVELS * BINS_A_LEVEL],
+            free_units: 0,
+        }
+    }
+
+    pub const fn free_bytes(&self) -> usize {
+        self.free_units * UNIT
+    }
+
+    #[inline]
+    pub fn allocate(&mut self, layout: Layout, search: Search) -> Option<usize> {
+        // From here on, sums of both fit into 32 bits.
+        let units = i32::try_from(layout.size().div_ceil(UNIT).max(1)).ok()? as u32;
+        let slack = i32::try_from((layout.align() - 1) / UNIT).ok()? as u32;
+        let block = match search {
+            Search::Tlsf => self.find_good(units, slack),
+            _ => self.find_least(units, slack, search),
+        }?;
+        let start = block + self.gap(block, slack);
+        let end = block + self.remove(block);
+        self.insert(block, start - block);
+        self.insert(start + units, end - start - units);
+        self.free_units -= units as usize;
+        Some(self.base + start as usize * UNIT)
+    }
+
+    /// Frees a block, or adds new memory.
+    ///
+    /// # Safety
+    ///
+    /// The units of the range must be writable, not free yet, and used by nobody else until they are allocated.
+    #[inline]
+    pub unsafe fn free(&mut self, address: usize, bytes: usize) {
+        let mut start = ((address - self.base) / UNIT) as u32;
+        let mut end = start + bytes.div_ceil(UNIT).max(1) as u32;
+        self.free_units += (end - start) as usize;
+        if self.is_edge(start - 1) {
+            start -= self.node(start - 1).units;
+            self.remove(start);
+        }
+        if self.is_edge(end) {
+            end += self.remove(end);
+        }
+        self.insert(start, end - start);
+    }
+
+    /// The units up to the first aligned address.
+    fn gap(&self, block: u32, slack: u32) -> u32 {
+        (self.base / UNIT + block as usize).wrapping_neg() as u32 & slack
+    }
+
+    #[inline]
+    fn find_good(&mut self, units: u32, slack: u32) -> Option<u32> {
+        let mut bin = bin_of(units);
+        // All blocks behind the bin of the padded size fit.
+        for tried in 1..=TRIES + 2 {
+            bin = self.next_bin(bin)?;
+            let block = self.heads[bin];
+            if self.gap(block, slack) + units <= self.node(block).units {
+                return Some(block);
+            }
+            bin += 1;
+            if tried == TRIES {
+                bin = bin.max(bin_of(units + slack));
+            }
+        }
+        None
+    }
+
+    fn find_least(&mut self, units: u32, slack: u32, search: Search) -> Option<u32> {
+        let (mut least, mut from) = ((NONE, NONE), bin_of(units));
+        while let Some(bin) = self.next_bin(from)
+            && (search == Search::First || least.1 == NONE)
+        {
+            let mut block = self.heads[bin];
+            while block != NONE {
+                let node = *self.node(block);
+                if self.gap(block, slack) + units <= node.units {
+                    let size = if search == Search::Best {
+                        node.units
+                    } else {
+                        0
+                    };
+                    least = least.min((size, block));
+                }
+                block = node.next;
+            }
+            from = bin + 1;
+        }
+        (least.1 != NONE).then_some(least.1)
+    }
+
+    /// The first bin from this one on that has a block.
+    #[inline]
+    fn next_bin(&self, from: usize) -> Option<usize> {
+        let mut level = from / BINS_A_LEVEL;
+        let mut bins = self.bins[level] & u32::MAX << (from % BINS_A_LEVEL);
+        if bins == 0 {
+            level = (self.levels & !1 << level).trailing_zeros() as usize;
+            bins = *self.bins.get(level)?;
+        }
+        Some(level * BINS_A_LEVEL + bins.trailing_zeros() as usize)
+    }
+
+    #[inline(always)]
+    fn insert(&mut self, block: u32, units: u32) {
+        if units == 0 {
+            return;
+        }
+        let bin = bin_of(units);
+        let next = core::mem::replace(&mut self.heads[bin], block);
+        self.node(block + units - 1).units = units;
+        *self.node(block) = Node {
+            previous: NONE,
+            next,
+            units,
+            bin: bin as u32,
+        };
+        if next == NONE {
+            self.bins[bin / BINS_A_LEVEL] |= 1 << (bin % BINS_A_LEVEL);
+            self.levels |= 1 << (bin / BINS_A_LEVEL);
+        } else {
+            self.node(next).previous = block;
+        }
+        for edge in [block, block + units - 1] {
+            self.edges[edge as usize / 64] |= 1 << (edge % 64);
+        }
+    }
+
+    /// Returns the size of the block.
+    #[inline(always)]
+    fn remove(&mut self, block: u32) -> u32 {
+        let Node {
+            previous,
+            next,
+            units,
+            bin,
+        } = *self.node(block);
+        let (bin, level) = (bin as usize, bin as usize / BINS_A_LEVEL);
+        match previous {
+            NONE => self.heads[bin] = next,
+            _ => self.node(previous).next = next,
+        }
+        if next != NONE {
+            self.node(next).previous = previous;
+        } else if previous == NONE {
+            self.bins[level] &= !(1 << (bin % BINS_A_LEVEL));
+            self.levels &= !(u32::from(self.bins[level] == 0) << level);
+        }
+        for edge in [block, block + units - 1] {
+            self.edges[edge as usize / 64] &= !(1 << (edge % 64));
+        }
+        units
+    }
+
+    fn is_edge(&self, unit: u32) -> bool {
+        self.edges[unit as usize / 64] >> (unit % 64) & 1 == 1
+    }
+
+    fn node(&mut self, unit: u32) -> &mut Node {
+        // SAFETY: this file passes only units of free blocks, which `free` has given to it.
+        unsafe { &mut *((self.base + unit as usize * UNIT) as *mut Node) }
+    }
+}

@@ -1,0 +1,154 @@
+//! Regions: a piece of memory, managed by a strategy of choice.
+
+use super::buddy::Buddy;
+use super::fit::{Fit, Search};
+use super::slab::{Blocks, Cache, Slabs};
+use alloc::boxed::Box;
+use core::alloc::Layout;
+
+const UNIT: usize = 16;
+/// Of the first block of a region.
+const ALIGN: usize = 4096;
+
+pub trait Region {
+    fn allocate(&mut self, layout: Layout) -> Option<usize>;
+
+    /// # Safety
+    ///
+    /// The block must come from `allocate` with this layout, and the caller gives it up.
+    unsafe fn free(&mut self, address: usize, layout: Layout);
+}
+
+pub struct Strategy {
+    pub name: &'static str,
+    pub time: &'static str,
+    pub used_for: &'static str,
+    /// The region keeps its tables at the start of the memory, which has at least 64 KiB.
+    pub manage: for<'a> fn(&'a mut [u64]) -> Box<dyn Region + 'a>,
+}
+
+pub const STRATEGIES: [Strategy; 6] = [
+    Strategy {
+        name: "first-fit",
+        time: "linear",
+        used_for: "comparison",
+        manage: |memory| Box::new((fit::<UNIT>(memory), Search::First)),
+    },
+    Strategy {
+        name: "best-fit",
+        time: "linear",
+        used_for: "shrinking the heap",
+        manage: |memory| Box::new((fit::<UNIT>(memory), Search::Best)),
+    },
+    Strategy {
+        name: "tlsf",
+        time: "constant",
+        used_for: "heap blocks above 4 KiB",
+        manage: |memory| Box::new((fit::<UNIT>(memory), Search::Tlsf)),
+    },
+    Strategy {
+        name: "buddy",
+        time: "logarithmic",
+        used_for: "frames",
+        manage: |memory| {
+            let (tables, start, bytes) = split(memory, |bytes| Buddy::words_for(bytes / UNIT));
+            let mut buddy = Buddy::new(tables);
+            buddy.mark(0..bytes / UNIT, true);
+            Box::new((buddy, start))
+        },
+    },
+    Strategy {
+        name: "slab",
+        time: "constant",
+        used_for: "heap objects up to 4 KiB, compressed pages",
+        manage: |memory| Box::new(Slabs::new(fit(memory))),
+    },
+    Strategy {
+        name: "thread-local",
+        time: "constant",
+        used_for: "each core's cache of heap objects",
+        manage: |memory| {
+            let blocks: Blocks<'_> = fit(memory);
+            Box::new(Cached(Cache::EMPTY, Slabs::new(blocks)))
+        },
+    },
+];
+
+/// Room for tables, and the address and size of the whole pages behind them.
+fn split(memory: &mut [u64], words_for: fn(usize) -> usize) -> (&mut [u64], usize, usize) {
+    let (tables, rest) = memory.split_at_mut(words_for(size_of_val(memory)));
+    let rest = rest.as_mut_ptr_range();
+    let start = (rest.start as usize).next_multiple_of(ALIGN);
+    let bytes = (rest.end as usize).saturating_sub(start) / ALIGN * ALIGN;
+    assert!(bytes > 0, "the region is too small");
+    (tables, start, bytes)
+}
+
+fn fit<const UNIT: usize>(memory: &mut [u64]) -> Fit<'_, UNIT> {
+    let (edges, start, bytes) = split(memory, Fit::<UNIT>::words_for);
+    let mut fit = Fit::new(start, edges);
+    // SAFETY: all of the memory stays borrowed as long as `fit` lives.
+    unsafe { fit.free(start, bytes) };
+    fit
+}
+
+impl Region for (Fit<'_, UNIT>, Search) {
+    fn allocate(&mut self, layout: Layout) -> Option<usize> {
+        self.0.allocate(layout, self.1)
+    }
+
+    unsafe fn free(&mut self, address: usize, layout: Layout) {
+        // SAFETY: by the contract.
+        unsafe { self.0.free(address, layout.size()) }
+    }
+}
+
+impl Region for (Buddy<'_>, usize) {
+    fn allocate(&mut self, layout: Layout) -> Option<usize> {
+        let units = layout.size().div_ceil(UNIT);
+        let first = self.0.lowest(units.max(layout.align() / UNIT));
+        let first = first.filter(|_| layout.align() <= ALIGN)?;
+        self.0.mark(first..first + units, false);
+        Some(self.1 + first * UNIT)
+    }
+
+    unsafe fn free(&mut self, address: usize, layout: Layout) {
+        let first = (address - self.1) / UNIT;
+        self.0
+            .mark(first..first + layout.size().div_ceil(UNIT), true);
+    }
+}
+
+impl Region for Slabs<'_> {
+    fn allocate(&mut self, layout: Layout) -> Option<usize> {
+        Slabs::allocate(self, layout)
+    }
+
+    unsafe fn free(&mut self, address: usize, layout: Layout) {
+        // SAFETY: by the contract.
+        unsafe { Slabs::free(self, address, layout) }
+    }
+}
+
+struct Cached<'a>(Cache, Slabs<'a>);
+
+impl Region for Cached<'_> {
+    fn allocate(&mut self, layout: Layout) -> Option<usize> {
+        self.0.take(layout).or_else(|| {
+            let address = self.1.allocate(layout);
+            // SAFETY: the cache knows no other slabs.
+            unsafe { self.0.balance(&mut self.1, layout) };
+            address
+        })
+    }
+
+    unsafe fn free(&mut self, address: usize, layout: Layout) {
+        // SAFETY: by the contract, and as above.
+        unsafe {
+            if !self.0.maybe_put(address, layout) {
+                self.1.free(address, layout);
+                self.0.balance(&mut self.1, layout);
+            }
+        }
+    }
+}

@@ -1,0 +1,319 @@
+//! Small objects: pools of slabs by size, and caches in front of them.
+//!
+//! Invariants: a slab is aligned to its size; a pool lists exactly its slabs that have room, and keeps no empty one.
+
+use super::fit::{Fit, Search};
+use core::alloc::Layout;
+
+pub const OBJECT_BYTES_MAX: usize = 4096;
+pub const CLASSES: usize = 36;
+/// Also the largest alignment of an object.
+const HEADER_BYTES: usize = 64;
+/// What a cache holds of one class at most.
+const CACHED_BYTES: usize = 8192;
+const CACHED_OBJECTS: usize = 32;
+
+/// The blocks that slabs and large objects are made of.
+pub type Blocks<'a> = Fit<'a, 512>;
+
+#[derive(Clone, Copy)]
+pub struct Class {
+    pub object_bytes: usize,
+    pub slab_bytes: usize,
+}
+
+/// Steps of 8 bytes up to 128, then four steps for each power of two.
+pub const fn class(index: usize) -> Class {
+    let object_bytes = match index {
+        0..16 => 8 * (index + 1),
+        _ => (5 + index % 4) << (index / 4 + 1),
+    };
+    let slab_bytes = match object_bytes {
+        0..=512 => 8 << 10,
+        _ => 32 << 10,
+    };
+    Class {
+        object_bytes,
+        slab_bytes,
+    }
+}
+
+/// A multiple of an alignment is still one when it is rounded up to its class.
+#[inline]
+pub fn class_of(layout: Layout) -> Option<usize> {
+    static BY_WORDS: [u8; OBJECT_BYTES_MAX / 8] = {
+        let (mut table, mut words, mut index) = ([0; OBJECT_BYTES_MAX / 8], 0, 0);
+        while words < table.len() {
+            index += (class(index).object_bytes == 8 * words) as usize;
+            table[words] = index as u8;
+            words += 1;
+        }
+        table
+    };
+    let last = layout.size().wrapping_sub(1) | (layout.align() - 1);
+    let index = BY_WORDS
+        .get(last / 8)
+        .filter(|_| layout.align() <= HEADER_BYTES);
+    index.map(|index| usize::from(*index))
+}
+
+/// Free objects; each holds the address of the next one.
+#[derive(Clone, Copy)]
+struct List(usize);
+
+impl List {
+    #[inline]
+    fn pop(&mut self) -> Option<usize> {
+        // SAFETY: `push` has written that word.
+        let next = unsafe { (self.0 as *const usize).as_ref() }?;
+        Some(core::mem::replace(&mut self.0, *next))
+    }
+
+    /// # Safety
+    ///
+    /// The caller gives up the object.
+    #[inline]
+    unsafe fn push(&mut self, object: usize) {
+        // SAFETY: objects have at least one aligned word.
+        unsafe { *(object as *mut usize) = core::mem::replace(&mut self.0, object) };
+    }
+}
+
+struct Slab {
+    previous: usize,
+    next: usize,
+    free: List,
+    used: usize,
+}
+
+/// Objects of one size.
+pub struct Pool {
+    pub class: Class,
+    capacity: usize,
+    first: usize,
+    pub slabs: usize,
+    pub used: usize,
+}
+
+impl Pool {
+    pub const fn new(class: Class) -> Self {
+        let capacity = (class.slab_bytes - HEADER_BYTES) / class.object_bytes;
+        Self {
+            class,
+            capacity,
+            first: 0,
+            slabs: 0,
+            used: 0,
+        }
+    }
+
+    /// # Safety
+    ///
+    /// `new_slab` must give up aligned memory of the size of a slab.
+    pub unsafe fn take(&mut self, new_slab: impl FnOnce() -> Option<usize>) -> Option<usize> {
+        if self.first == 0 {
+            self.first = new_slab()?;
+            *self.slab(self.first)? = Slab {
+                previous: 0,
+                next: 0,
+                free: List(0),
+                used: 0,
+            };
+            self.slabs += 1;
+        }
+        let (start, bytes) = (self.first, self.class.object_bytes);
+        let slab = self.slab(start)?;
+        // Without freed objects, the used ones are the first ones.
+        let object = slab
+            .free
+            .pop()
+            .unwrap_or(start + HEADER_BYTES + slab.used * bytes);
+        slab.used += 1;
+        if slab.used == self.capacity {
+            self.unlink(start);
+        }
+        self.used += 1;
+        Some(object)
+    }
+
+    /// Returns the slab if it is empty now.
+    ///
+    /// # Safety
+    ///
+    /// The object must come from this pool, and the caller gives it up.
+    pub unsafe fn put(&mut self, object: usize) -> Option<usize> {
+        let (start, first, capacity) = (
+            object & !(self.class.slab_bytes - 1),
+            self.first,
+            self.capacity,
+        );
+        self.used -= 1;
+        let slab = self.slab(start)?;
+        // SAFETY: by the contract.
+        unsafe { slab.free.push(object) };
+        slab.used -= 1;
+        if slab.used == 0 {
+            self.unlink(start);
+            self.slabs -= 1;
+            return Some(start);
+        }
+        if slab.used + 1 == capacity {
+            (slab.previous, slab.next) = (0, first);
+            self.first = start;
+            self.slab(first)?.previous = start;
+        }
+        None
+    }
+
+    fn unlink(&mut self, start: usize) {
+        let Some(&mut Slab { previous, next, .. }) = self.slab(start) else {
+            return;
+        };
+        match self.slab(previous) {
+            Some(slab) => slab.next = next,
+            None => self.first = next,
+        }
+        if let Some(slab) = self.slab(next) {
+            slab.previous = previous;
+        }
+    }
+
+    fn slab(&mut self, start: usize) -> Option<&mut Slab> {
+        // SAFETY: this file passes only 0 and slabs of the pool.
+        unsafe { (start as *mut Slab).as_mut() }
+    }
+}
+
+/// Slabs for small objects, TLSF for the others.
+pub struct Slabs<'a> {
+    pub blocks: Blocks<'a>,
+    pub pools: [Pool; CLASSES],
+}
+
+impl<'a> Slabs<'a> {
+    pub fn new(blocks: Blocks<'a>) -> Self {
+        let pools = core::array::from_fn(|index| Pool::new(class(index)));
+        Self { blocks, pools }
+    }
+
+    pub fn allocate(&mut self, layout: Layout) -> Option<usize> {
+        match class_of(layout) {
+            Some(index) => self.take(index),
+            None => self.blocks.allocate(layout, Search::Tlsf),
+        }
+    }
+
+    fn take(&mut self, index: usize) -> Option<usize> {
+        let bytes = self.pools[index].class.slab_bytes;
+        let slab = || {
+            self.blocks
+                .allocate(Layout::from_size_align(bytes, bytes).ok()?, Search::Tlsf)
+        };
+        // SAFETY: the block is new, and has the size and alignment of a slab.
+        unsafe { self.pools[index].take(slab) }
+    }
+
+    /// # Safety
+    ///
+    /// The block must come from `allocate` with this layout, and the caller gives it up.
+    pub unsafe fn free(&mut self, address: usize, layout: Layout) {
+        // SAFETY: by the contract.
+        unsafe {
+            match class_of(layout) {
+                Some(index) => self.put(index, address),
+                None => self.blocks.free(address, layout.size()),
+            }
+        }
+    }
+
+    /// # Safety
+    ///
+    /// As for `free`.
+    unsafe fn put(&mut self, index: usize, object: usize) {
+        let pool = &mut self.pools[index];
+        // SAFETY: by the contract; the pool has given up the slab.
+        unsafe {
+            if let Some(slab) = pool.put(object) {
+                self.blocks.free(slab, pool.class.slab_bytes);
+            }
+        }
+    }
+}
+
+/// Free objects of one core or thread, with their number, by class.
+pub struct Cache([(List, usize); CLASSES]);
+
+static CACHED_MAX: [u8; CLASSES] = {
+    let (mut table, mut index) = ([CACHED_OBJECTS as u8; CLASSES], 0);
+    while index < CLASSES {
+        let count = CACHED_BYTES / class(index).object_bytes;
+        if count < CACHED_OBJECTS {
+            table[index] = count as u8;
+        }
+        index += 1;
+    }
+    table
+};
+
+impl Cache {
+    pub const EMPTY: Self = Self([(List(0), 0); CLASSES]);
+
+    #[inline]
+    pub fn take(&mut self, layout: Layout) -> Option<usize> {
+        let (list, count) = &mut self.0[class_of(layout)?];
+        list.pop().inspect(|_| *count -= 1)
+    }
+
+    /// Says whether the cache had room.
+    ///
+    /// # Safety
+    ///
+    /// As for `Slabs::free`.
+    #[inline]
+    pub unsafe fn maybe_put(&mut self, object: usize, layout: Layout) -> bool {
+        let Some(index) = class_of(layout) else {
+            return false;
+        };
+        let (list, count) = &mut self.0[index];
+        let has_room = *count < usize::from(CACHED_MAX[index]);
+        if has_room {
+            // SAFETY: by the contract.
+            unsafe { list.push(object) };
+            *count += 1;
+        }
+        has_room
+    }
+
+    /// Leaves the class of this layout half full, so that the next calls need no slabs.
+    ///
+    /// # Safety
+    ///
+    /// All objects of a cache must come from the same slabs.
+    pub unsafe fn balance(&mut self, slabs: &mut Slabs<'_>, layout: Layout) {
+        if let Some(index) = class_of(layout) {
+            // SAFETY: by the contract.
+            unsafe { self.resize(slabs, index, usize::from(CACHED_MAX[index] / 2)) };
+        }
+    }
+
+    /// # Safety
+    ///
+    /// As for `balance`.
+    pub unsafe fn resize(&mut self, slabs: &mut Slabs<'_>, index: usize, wanted: usize) {
+        let (list, count) = &mut self.0[index];
+        while *count > wanted
+            && let Some(object) = list.pop()
+        {
+            // SAFETY: by the contract.
+            unsafe { slabs.put(index, object) };
+            *count -= 1;
+        }
+        while *count < wanted
+            && let Some(object) = slabs.take(index)
+        {
+            // SAFETY: nobody else has it.
+            unsafe { list.push(object) };
+            *count += 1;
+        }
+    }
+}

@@ -1,0 +1,132 @@
+//! Sequences of allocations, and what they cost in a region.
+//!
+//! Invariant: a trace frees each block exactly once, with the layout that it was allocated with.
+
+use super::region::Region;
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::vec;
+use alloc::vec::Vec;
+use core::alloc::Layout;
+
+/// Calls that are timed together for the median; a single one is shorter than reading the clock.
+const GROUP: usize = 32;
+/// Each call counts with its fastest round, which leaves out interrupts.
+const ROUNDS: usize = 5;
+const PAGE_BYTES: usize = 4096;
+
+/// A recorded call in one word: 32 bits for the block, 28 for the size, which is 0 for a free, and 4 for the alignment.
+pub fn event(address: usize, allocated: Option<Layout>) -> u64 {
+    let layout = allocated.map_or(0, |it| {
+        it.size().min((1 << 28) - 1) << 4 | it.align().ilog2().min(15) as usize
+    });
+    ((address / 8) << 32 | layout) as u64
+}
+
+#[derive(Default)]
+pub struct Trace {
+    /// The slot of a block: the call frees it if it is in use, and else allocates it.
+    calls: Vec<(usize, Layout)>,
+    /// The calls behind these only clean up.
+    pub recorded: usize,
+    slots: usize,
+    pub peak_bytes: usize,
+}
+
+pub struct Cost {
+    pub median_ps: u64,
+    /// This includes reading the clock.
+    pub worst_ns: u64,
+    /// All pages that have held a block.
+    pub touched_bytes: usize,
+}
+
+impl Trace {
+    pub fn new(events: impl Iterator<Item = u64>) -> Self {
+        let (mut trace, mut bytes) = (Self::default(), 0);
+        let (mut live, mut unused) = (BTreeMap::<_, (usize, Layout)>::new(), Vec::new());
+        for event in events {
+            if let Some((slot, layout)) = live.remove(&(event >> 32)) {
+                trace.calls.push((slot, layout));
+                unused.push(slot);
+                bytes -= layout.size();
+            }
+            if let Ok(layout) =
+                Layout::from_size_align(event as u32 as usize >> 4, 1 << (event & 15))
+                && layout.size() > 0
+            {
+                let call = (unused.pop().unwrap_or(live.len()), layout);
+                trace.calls.push(call);
+                live.insert(event >> 32, call);
+                bytes += layout.size();
+                trace.peak_bytes = trace.peak_bytes.max(bytes);
+            }
+        }
+        (trace.recorded, trace.slots) = (trace.calls.len(), live.len() + unused.len());
+        trace.calls.extend(live.into_values());
+        trace
+    }
+
+    /// Random sizes up to 16 KiB, most of them small, in at most a thousand blocks.
+    pub fn random(allocations: usize, mut below: impl FnMut(u64) -> u64) -> Self {
+        Self::new((0..allocations).map(|_| {
+            let most = 32 << below(10).min(below(10));
+            let layout = Layout::from_size_align(1 + below(most) as usize, 1 << below(5));
+            event(8 * below(1000) as usize, layout.ok())
+        }))
+    }
+
+    /// Tells `after` the address of each new block, and 0 for each freed one; `None` if the region is too small.
+    pub fn replay(
+        &self,
+        region: &mut dyn Region,
+        mut after: impl FnMut(usize, usize, Layout),
+    ) -> Option<()> {
+        let mut blocks = vec![0; self.slots];
+        for (index, &(slot, layout)) in self.calls.iter().enumerate() {
+            match core::mem::take(&mut blocks[slot]) {
+                0 => blocks[slot] = region.allocate(layout)?,
+                // SAFETY: by the invariant.
+                address => unsafe { region.free(address, layout) },
+            }
+            after(index, blocks[slot], layout);
+        }
+        Some(())
+    }
+
+    pub fn cost(&self, region: &mut dyn Region, now_ns: impl Fn() -> u64) -> Option<Cost> {
+        let mut pages = BTreeSet::new();
+        self.replay(region, |_, address, layout| {
+            if address != 0 {
+                pages.extend(address / PAGE_BYTES..(address + layout.size()).div_ceil(PAGE_BYTES));
+            }
+        })?;
+        let mut groups = self.times::<GROUP>(region, &now_ns)?;
+        groups.sort_unstable();
+        Some(Cost {
+            median_ps: groups.get(groups.len() / 2)? * 1000 / GROUP as u64,
+            worst_ns: self.times::<1>(region, &now_ns)?.into_iter().max()?,
+            touched_bytes: pages.len() * PAGE_BYTES,
+        })
+    }
+
+    fn times<const CALLS: usize>(
+        &self,
+        region: &mut dyn Region,
+        now_ns: impl Fn() -> u64,
+    ) -> Option<Vec<u64>> {
+        let mut times = vec![u64::MAX; self.recorded.saturating_sub(1) / CALLS];
+        let mut before = 0;
+        for _ in 0..ROUNDS {
+            self.replay(region, |index, _, _| {
+                if index % CALLS == 0 {
+                    let now = now_ns();
+                    if let Some(time) = times.get_mut((index / CALLS).wrapping_sub(1)) {
+                        *time = now.saturating_sub(before).min(*time);
+                    }
+                    before = now;
+                }
+            })?;
+        }
+        Some(times)
+    }
+}

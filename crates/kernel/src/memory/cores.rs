@@ -1,0 +1,27 @@
+//! What memory management needs of the cores; `arch` provides it.
+
+use spin::Once;
+
+static FLUSH: Once<fn()> = Once::new();
+
+/// The index of the running core; the thread may move unless interrupts are off.
+#[inline]
+pub(super) fn index() -> usize {
+    let index: usize;
+    // SAFETY: `arch/core_local.rs` puts it there before a core runs anything else. A hook would cost every allocation
+    // an indirect call.
+    unsafe {
+        core::arch::asm!("mov {}, gs:[0]", out(reg) index, options(nostack, readonly, preserves_flags))
+    };
+    index
+}
+
+/// Must be called before a second core starts.
+pub fn set_flush(flush: fn()) {
+    FLUSH.call_once(|| flush);
+}
+
+/// Returns when no core has an old translation. Interrupts must be on.
+pub(super) fn flush_translations() {
+    FLUSH.wait()();
+}

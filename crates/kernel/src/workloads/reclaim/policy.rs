@@ -1,0 +1,72 @@
+//! When cold pages are compressed before anybody has to wait for memory.
+
+use crate::base::time::Duration;
+use crate::memory::view::MemoryView;
+use core::fmt;
+
+const USUAL_PERCENT: u64 = 85;
+const USUAL_SECONDS: u64 = 60;
+/// Programs compress their pages themselves below that; virtual machines have to do their part, too.
+const DEMAND_BYTES: u64 = 4 << 20;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Policy {
+    /// While more than so many percent of the memory are in use.
+    Threshold(u64),
+    /// Pages that were not used for so many seconds.
+    Time(u64),
+    /// Only when memory has run out.
+    Demand,
+}
+
+impl Policy {
+    pub const USUAL: Self = Self::Threshold(USUAL_PERCENT);
+    pub const NAMES: [&str; 3] = ["threshold", "time", "demand"];
+
+    pub fn parse(name: &str, value: Option<u64>) -> Result<Self, &'static str> {
+        match (name, value) {
+            ("threshold", Some(100..)) => Err("the threshold is a percentage below 100"),
+            ("threshold", _) => Ok(Self::Threshold(value.unwrap_or(USUAL_PERCENT))),
+            ("time", _) => Ok(Self::Time(value.unwrap_or(USUAL_SECONDS))),
+            (_, None) => Ok(Self::Demand),
+            (_, Some(_)) => Err("the policy demand takes no value"),
+        }
+    }
+
+    /// A page is cold once so many passes have found it unused.
+    pub const fn cold_age(self) -> u64 {
+        match self {
+            Self::Time(_) => 4,
+            Self::Threshold(_) => 2,
+            Self::Demand => 1,
+        }
+    }
+
+    /// The pause between two passes.
+    pub const fn period(self) -> Duration {
+        match self {
+            Self::Time(seconds) => Duration::from_millis(seconds * 1000 / self.cold_age()),
+            _ => Duration::from_secs(1),
+        }
+    }
+
+    pub const fn is_pressing(self, memory: &MemoryView) -> bool {
+        match self {
+            Self::Threshold(percent) => {
+                memory.free_bytes * 100 < memory.total_bytes * (100 - percent)
+            }
+            Self::Time(_) => true,
+            Self::Demand => memory.free_bytes < DEMAND_BYTES,
+        }
+    }
+}
+
+impl fmt::Display for Policy {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Threshold(percent) => write!(f, "threshold {percent}%"),
+            Self::Time(seconds) => write!(f, "time {seconds} s"),
+            Self::Demand => f.write_str("demand"),
+        }
+    }
+}

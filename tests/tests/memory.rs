@@ -1,0 +1,186 @@
+//! The heap grows and shrinks, and pages of containers survive compression and compaction.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, ensure};
+use rayos_tests::lab::containers::{Node, WITHIN};
+use rayos_tests::lab::guest::Guest;
+use rayos_tests::{form, poll};
+use xtask::bench::{PAGES_SOURCE, pages_checked};
+use xtask::qemu::{Boot, Shape};
+use xtask::workspace::Scratch;
+use xtask::{compile, examples};
+
+#[test]
+fn the_heap_grows_beyond_its_share_and_gives_the_memory_back() -> Result<()> {
+    for (machine, region) in [(64, 20), (256, 180)] {
+        let mut guest = Guest::boot_plain(&Shape::new(Boot::Pvh).cores(2).memory_mib(machine))?;
+        // New page tables stay.
+        let free = guest.ask("mem")?.number("memory", "free_bytes")? - (64 << 10);
+        // The second round uses the addresses of the first.
+        for _ in 0..2 {
+            guest.ask(&format!("mem bench {region}"))?;
+            poll::until("the memory", WITHIN, || {
+                Ok((guest.ask("mem")?.number("memory", "free_bytes")? >= free).then_some(()))
+            })?;
+        }
+        let memory = guest.ask("mem")?;
+        ensure!(
+            memory.number("heap", "heap_high_water_bytes")?
+                > memory.number("heap", "heap_share_bytes")?
+        );
+        ensure!(
+            guest
+                .attempt(&format!("mem bench {machine}"))?
+                .1
+                .contains("not enough free memory")
+        );
+    }
+    Ok(())
+}
+
+fn boot(memory_mib: u32, cores: u32) -> Result<Node> {
+    let scratch = Scratch::new()?;
+    let module = examples::build(PAGES_SOURCE, scratch.path())?;
+    let code = compile::program(&module, &scratch.path().join("pages.native"))?;
+    Node::boot_shaped("native", &[code.path], |shape| {
+        shape
+            .memory_mib(memory_mib)
+            .cores(cores)
+            .setting(&code.setting)
+    })
+}
+
+fn start(node: &mut Node, number: u64, mebibytes: u64, rest: &str) -> Result<()> {
+    let options = format!("--memory {}M -- {mebibytes} {number} {rest}", mebibytes + 4);
+    node.run("pages", &format!("p{number}"), &options)
+}
+
+fn checked(node: &mut Node, number: u64) -> Result<u64> {
+    let pages = pages_checked(
+        &node
+            .guest
+            .attempt(&format!("containers logs p{number} --tail 1"))?
+            .1,
+    )?;
+    let ending = node.cell(&format!("p{number}"), "ending")?;
+    ensure!(
+        ending == "",
+        "p{number}: {ending}, {}",
+        node.guest.attempt("mem")?.1
+    );
+    Ok(pages)
+}
+
+/// Waits until the first programs have checked so much more; returns all pages that they have checked.
+fn expect_round(node: &mut Node, programs: u64, mebibytes: u64) -> Result<u64> {
+    let before = (0..programs)
+        .map(|it| checked(node, it))
+        .collect::<Result<Vec<_>>>()?;
+    let wait = |(number, before)| {
+        poll::until("a round", 2 * WITHIN, || {
+            Ok(Some(checked(node, number)?).filter(|it| *it >= before + 256 * mebibytes))
+        })
+    };
+    (0..).zip(before).map(wait).sum()
+}
+
+fn stop(node: &mut Node, number: u64) -> Result<()> {
+    node.guest.ask(&format!("containers stop p{number}"))?;
+    node.guest
+        .ask(&format!("containers remove p{number}"))
+        .map(drop)
+}
+
+fn expect_stored(node: &mut Node, is_right: fn(u64) -> bool) -> Result<()> {
+    poll::until("compressed pages", WITHIN, || {
+        Ok(is_right(
+            node.guest
+                .ask("compress")?
+                .number("compression", "pool_bytes")?,
+        )
+        .then_some(()))
+    })
+}
+
+/// The long form is 400 MiB in 256, for `RAYOS_SECONDS`.
+#[test]
+fn containers_that_want_more_than_the_machine_has_get_every_page_back() -> Result<()> {
+    let (machine, each, seconds) = if form::is_long() {
+        (256, 100, 60)
+    } else {
+        (96, 16, 0)
+    };
+    let seconds = std::env::var("RAYOS_SECONDS").map_or(Ok(seconds), |it| it.parse())?;
+    let mut node = boot(machine, 3)?;
+    ensure!(start(&mut node, 0, 4 * each, "0").is_err());
+    node.guest.ask("compress level fast")?;
+    node.guest.ask("compress overcommit 500")?;
+    (0..4).try_for_each(|number| start(&mut node, number, each, "0"))?;
+    let (begun, mut pages) = (Instant::now(), 0);
+    while pages == 0 || begun.elapsed() < Duration::from_secs(seconds) {
+        node.guest.ask("mem defrag")?;
+        pages = expect_round(&mut node, 4, each)?;
+    }
+    println!("{pages} pages checked in {:?}", begun.elapsed());
+    for command in ["compress", "compress stats", "mem"] {
+        println!("{}", node.guest.attempt(command)?.1);
+    }
+    ensure!(
+        node.guest
+            .ask("compress stats")?
+            .number("counters", "restored")?
+            > 256 * each
+    );
+    (0..4).try_for_each(|number| stop(&mut node, number))?;
+    expect_stored(&mut node, |bytes| bytes == 0)?;
+
+    // Pages that stop compressing end their program, and the node goes on.
+    start(&mut node, 0, 3 * each, "0 spoil")?;
+    let ending = node.ending("p0")?;
+    ensure!(ending.starts_with("out of memory"), "{ending}");
+    expect_stored(&mut node, |bytes| bytes == 0)?;
+    node.guest.ask("containers remove p0")?;
+    start(&mut node, 0, 1, "0")?;
+    expect_round(&mut node, 1, 1)?;
+    ensure!(node.guest.ask("mem")?.number("heap", "heap_refused")? == 0);
+    node.guest.is_well()
+}
+
+#[test]
+fn defrag_joins_free_frames_and_the_policies_find_cold_pages() -> Result<()> {
+    let mut node = boot(160, 2)?;
+    // They grow side by side, so their frames alternate.
+    (0..2).try_for_each(|number| start(&mut node, number, 28, "0"))?;
+    expect_round(&mut node, 2, 1)?;
+    stop(&mut node, 1)?;
+    let report = node.guest.ask("mem defrag")?;
+    println!(
+        "{:?}\n{:?}",
+        report.fields("before")?,
+        report.fields("after")?
+    );
+    ensure!(
+        10 * report.number("after", "scattered_bytes")?
+            <= 7 * report.number("before", "scattered_bytes")?
+    );
+    expect_round(&mut node, 1, 28)?;
+    stop(&mut node, 0)?;
+
+    start(&mut node, 0, 2, "10")?;
+    for (level, policy) in [("best", "time 1"), ("fast", "threshold 10")] {
+        expect_round(&mut node, 1, 2)?;
+        for command in [
+            "containers pause p0",
+            &format!("compress level {level}"),
+            &format!("compress policy {policy}"),
+        ] {
+            node.guest.ask(command)?;
+        }
+        expect_stored(&mut node, |bytes| bytes > 256 << 10)?;
+        node.guest.ask("compress policy demand")?;
+        node.guest.ask("containers resume p0")?;
+        expect_stored(&mut node, |bytes| bytes < 128 << 10)?;
+    }
+    expect_round(&mut node, 1, 2).map(drop)
+}

@@ -1,0 +1,80 @@
+//! `bench allocators`: records the calls of a node's heap, and has `crates/allocators` replay them.
+
+use std::path::Path;
+use std::process::{Command, ExitCode};
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use serde_json::json;
+
+use crate::bench::containers::node::{DISK_MIB, Node, Runtime};
+use crate::bench::guest::{Guest, table};
+use crate::bench::net::guest::GUEST;
+use crate::bench::net::load::ask_pages;
+use crate::bench::raft::single::ask;
+use crate::deadline::Deadline;
+use crate::outcome::Outcome;
+use crate::workspace::{self, Scratch};
+use crate::{examples, process};
+
+const WITHIN: Duration = Duration::from_secs(600);
+/// The store's quota depends on it.
+const STORE_DISK_MIB: usize = 1024;
+const PORT: u16 = 20_000;
+const SETTINGS: &str = "heap-debug=trace store=open";
+
+pub fn command() -> anyhow::Result<ExitCode> {
+    let (scratch, target) = (Scratch::new()?, workspace::target().join("allocators"));
+    let modules = [(
+        "handler",
+        examples::build("examples/handler.c", scratch.path())?,
+    )];
+    std::fs::create_dir_all(&target)?;
+    let traces = ["store", "containers"].map(|name| target.join(name));
+    for trace in &traces {
+        let (modules, disk_mib) = if trace.ends_with("store") {
+            (&[][..], STORE_DISK_MIB)
+        } else {
+(&modules[..], DISK_MIB)
+        };
+        let (mut node, network) = Node::boot_rayos(modules, (256, disk_mib), SETTINGS)?;
+        node.guest.resume()?;
+        if modules.is_empty() {
+            let deadline = Deadline::after(Duration::from_secs(20));
+            while let Err(error) = ask(&network, "SET", 1, 1) {
+                ensure!(!deadline.is_over(), error);
+            }
+            for command in ["SET", "GET", "SET"] {
+                ask(&network, command, 8, 10_000)?;
+            }
+        } else {
+            node.start_server(Runtime::RayOs, PORT)?;
+            ask_pages(&network, GUEST, PORT)?;
+        }
+        save(&mut node.guest, trace)?;
+    }
+    let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
+    cargo
+        .current_dir(workspace::root().join("crates/allocators"))
+        .env("CARGO_TARGET_DIR", target);
+    cargo
+        .args(["run", "--quiet", "--release", "--locked"])
+        .args(traces);
+    ensure!(
+        process::run(&mut cargo, Deadline::after(WITHIN))?.success(),
+        "the replay has failed"
+    );
+    Ok(Outcome::Success.into())
+}
+
+fn save(guest: &mut Guest, file: &Path) -> anyhow::Result<()> {
+    let document = guest.ask_rayos("mem trace", WITHIN)?;
+    let trace = &table(&document, "trace").context("no trace")?["fields"];
+    let range =
+        json!({ "val": trace["physical_address"], "size": trace["size_bytes"], "filename": file });
+    guest
+        .machine()?
+        .qmp()
+        .execute("pmemsave", range, Deadline::after(WITHIN))
+        .map(drop)
+}
