@@ -86,6 +86,9 @@ pub const DISK_MODULES: &[&str] = &[
     "virtio_blk",
 ];
 
+/// Swap in compressed memory.
+pub const ZRAM_MODULES: &[&str] = &["lz4_compress", "lz4", "zsmalloc", "zram"];
+
 /// Bridges and VLANs.
 pub const SWITCH_MODULES: &[&str] = &["llc", "stp", "bridge", "garp", "mrp", "8021q"];
 
@@ -295,6 +298,11 @@ pub fn generic_kernel() -> anyhow::Result<(PathBuf, String)> {
 /// The same for its kernel with PREEMPT_RT.
 pub fn real_time_kernel(modules: &[&str]) -> anyhow::Result<(PathBuf, String)> {
     other_kernel("real-time", REAL_TIME_PACKAGES, modules)
+}
+
+/// The same for the kernel for virtual machines, with `ZRAM_MODULES`.
+pub fn zram_kernel() -> anyhow::Result<(PathBuf, String)> {
+    other_kernel("zram", KERNEL_PACKAGES, ZRAM_MODULES)
 }
 
 fn other_kernel(

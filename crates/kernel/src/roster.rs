@@ -1,7 +1,7 @@
 //! The subsystems, in the order of their work; each may use those before it.
 
 use crate::subsystem::Entry;
-use crate::workloads::{compiler, containers, guests, load, real_time, schedule};
+use crate::workloads::{compiler, containers, guests, load, real_time, reclaim, schedule};
 use crate::{
     api, certificates, cluster, mesh, net, observe, outbound, resilience, security, storage,
 };
@@ -17,6 +17,7 @@ pub static ROSTER: &[Entry] = &[
     cluster::ENTRY,
     guests::ENTRY,
     real_time::ENTRY,
+    reclaim::ENTRY,
     cluster::database::ENTRY,
     cluster::notary::ENTRY,
     cluster::overlays::ENTRY,

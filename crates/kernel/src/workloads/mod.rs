@@ -6,5 +6,6 @@ pub mod guests;
 pub mod load;
 pub mod name;
 pub mod real_time;
+pub mod reclaim;
 pub mod schedule;
 pub mod wasi;

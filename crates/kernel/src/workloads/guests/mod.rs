@@ -48,6 +48,7 @@ use crate::base::tenant::Tenant;
 use crate::base::time::Instant;
 use crate::cluster::bulk::BulkId;
 use crate::limits::JOBS_MAX;
+use crate::memory::sweep::{Aim, Swept};
 use crate::net::stations::STATION_BYTES_MAX;
 use crate::security::Security;
 use crate::subsystem::{Around, Entry, Failure, Reply, Saved, Subsystem, Wanted};
@@ -113,6 +114,15 @@ impl Guests {
     /// The tenant of a machine that runs.
     pub(super) fn tenant_of(&self, name: &str) -> Option<Tenant> {
         Some(self.get(name).ok()?.running()?.account.tenant)
+}
+
+    /// For a job: sweeps the memory of one of the running machines. The end of the job wakes the control loop.
+    pub(super) fn sweeper(
+        &self,
+        index: usize,
+    ) -> Option<impl FnOnce(Aim, u64) -> Swept + Send + use<>> {
+        let machine = self.running().nth(index)?.machine.clone();
+        Some(move |aim, from| machine.board.lock().memory.sweep(aim, from))
     }
 
     fn check_new(&mut self, settings: &Settings) -> Result<(), Failure> {
