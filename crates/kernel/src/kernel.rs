@@ -164,6 +164,9 @@ impl Kernel {
     fn sense(&mut self) {
         let now = self.around.now();
         self.around.machine.poll_devices(now);
+        if self.around.machine.take_power_button() {
+            self.around.on_power_button();
+        }
         self.around.deliver_jobs();
         self.around.each(|it, around| it.receive(around));
         if !self.around.is_listening() {

@@ -341,7 +341,7 @@ limits! {
     LEASE_DOMAINS_MAX = 4;
     /// Bytes of a host or domain name in a lease.
     LEASE_NAME_MAX = 64;
-    /// Concurrent requests of a virtio disk.
+    /// Concurrent requests of a disk.
     BLOCK_REQUESTS_MAX = 64;
     /// Bytes of one disk request.
     BLOCK_REQUEST_BYTES_MAX = 1 << 20;
@@ -367,6 +367,10 @@ limits! {
     VIRTIO_INPUT_EVENTS_MAX = 64;
     /// Input devices.
     INPUT_DEVICES_MAX = 6;
+    /// Devices on one USB controller, hubs included.
+    USB_DEVICES_MAX = 32;
+    /// Key events of one USB controller in a tick; a report makes up to 20.
+    USB_KEY_EVENTS_MAX = 64;
     /// Disks.
     DISKS_MAX = 8;
 

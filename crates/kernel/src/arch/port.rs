@@ -13,6 +13,11 @@ pub fn write_u8(port: u16, value: u8) {
     unsafe { Port::new(port).write(value) }
 }
 
+pub fn read_u16(port: u16) -> u16 {
+    // SAFETY: as for one byte.
+    unsafe { Port::new(port).read() }
+}
+
 pub fn write_u16(port: u16, value: u16) {
     // SAFETY: as for one byte.
     unsafe { Port::new(port).write(value) }

@@ -45,6 +45,26 @@ pub struct DiskView {
     pub in_flight_high_water: usize,
 }
 
+impl DiskView {
+    /// Counts a request that has ended.
+    pub fn count(&mut self, done: &DiskDone) {
+        let bytes = done.request.sectors.saturating_mul(SECTOR_BYTES as u64);
+        match (&done.result, done.request.operation) {
+            (Err(_), _) => self.failed += 1,
+            (Ok(()), DiskOperation::Read) => {
+                self.reads += 1;
+                self.read_bytes += bytes;
+            }
+            (Ok(()), DiskOperation::Write) => {
+                self.writes += 1;
+                self.written_bytes += bytes;
+            }
+            (Ok(()), DiskOperation::Flush) => self.flushes += 1,
+            (Ok(()), DiskOperation::Discard | DiskOperation::WriteZeroes) => self.others += 1,
+        }
+    }
+}
+
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct DiskFacts {
     /// `disk0`: the name that tables show.

@@ -4,23 +4,25 @@ use super::machine::Metal;
 use super::notes::LOG;
 use super::screen;
 use crate::arch::clock;
-use crate::base::late::Late;
 use crate::base::log::Level;
 use crate::base::time::{Duration, Instant};
 use crate::kernel::Kernel;
 use crate::limits::LARGE_STACK_BYTES;
 use crate::sched::{self, PRIORITY_NORMAL, Spawn, ThreadId};
 use crate::subsystem::Machine;
+use alloc::boxed::Box;
 use core::sync::atomic::{AtomicU64, Ordering::*};
 use spin::{Mutex, Once};
 
 static THREAD: Once<ThreadId> = Once::new();
-static START: Mutex<Late<Metal>> = Mutex::new(Late::new());
+/// Makes the machine on the loop's thread, which its drivers never leave.
+type MakeMetal = Box<dyn FnOnce() -> Metal + Send>;
+static START: Mutex<Option<MakeMetal>> = Mutex::new(None);
 /// When the running tick began, in nanoseconds; 0 between ticks.
 static TICK_SINCE: AtomicU64 = AtomicU64::new(0);
 
-pub fn start(metal: Metal) {
-    START.lock().set(metal);
+pub fn start(metal: MakeMetal) {
+    *START.lock() = Some(metal);
     let thread = sched::spawn(Spawn {
         name: "control",
         priority: PRIORITY_NORMAL,
@@ -45,7 +47,7 @@ fn run(_: usize) {
     };
     // Before the first tick: what comes after it must find whom to wake.
     THREAD.call_once(sched::current);
-    let mut kernel = Kernel::new(metal);
+    let mut kernel = Kernel::new(metal());
     loop {
         TICK_SINCE.store(clock::now().as_nanos().max(1), Release);
         let next = kernel.tick();

@@ -2,14 +2,14 @@
 
 use super::control;
 use super::notes::{LOG, Missing, note};
-use crate::arch::{apic, clock, interrupts, io_apic};
+use crate::arch::{apic, interrupts, io_apic};
 use crate::base::fixed::Vec;
 use crate::base::log::Level;
 use crate::base::time::Instant;
 use crate::drivers::acpi::{Acpi, Override};
+use crate::drivers::devices::Setup;
 use crate::drivers::devices::kinds::KINDS;
 use crate::drivers::devices::platform::{Platform, Signal, Signals};
-use crate::drivers::devices::{Devices, Setup};
 use crate::drivers::pci::assign::Windows;
 use crate::drivers::pci::config::{BUS_BYTES, ConfigSpace, Ecam, SharedRegisters};
 use crate::drivers::pci::legacy::LegacyPorts;
@@ -28,12 +28,12 @@ static SLOTS: AtomicU64 = AtomicU64::new(0);
 static LINES: AtomicU64 = AtomicU64::new(0);
 
 /// Prepares to find all devices, which the control loop does once the shell has greeted.
-pub fn start(acpi: &Acpi, missing: &mut Missing) -> Option<Devices> {
+pub fn start(acpi: &Acpi, missing: &mut Missing) -> Option<Setup> {
     let Some((config, access)) = find_config(acpi) else {
         note(missing, "pci", "no PCI bus found");
         return None;
     };
-    let setup = Setup {
+    Some(Setup {
         config,
         access,
         platform: Box::new(Metal {
@@ -42,8 +42,7 @@ pub fn start(acpi: &Acpi, missing: &mut Missing) -> Option<Devices> {
         }),
         windows: Windows::new(),
         kinds: KINDS,
-    };
-    Some(Devices::new(setup, clock::now()))
+    })
 }
 
 fn find_config(acpi: &Acpi) -> Option<(Box<dyn ConfigSpace>, &'static str)> {

@@ -1,7 +1,7 @@
 //! Routes a legacy interrupt line to its handler.
 
 use crate::arch::{apic, interrupts, io_apic};
-use crate::drivers::acpi::Acpi;
+use crate::drivers::acpi::{Acpi, Override};
 
 /// Routes a legacy interrupt to the first core; says in words why not.
 pub(super) fn route(
@@ -10,7 +10,14 @@ pub(super) fn route(
     source: &'static str,
     run: fn(usize),
 ) -> Result<(), &'static str> {
-    let line = acpi.line_of(irq);
+    route_line(acpi.line_of(irq), source, run)
+}
+
+pub(super) fn route_line(
+    line: Override,
+    source: &'static str,
+    run: fn(usize),
+) -> Result<(), &'static str> {
     let vector = interrupts::allocate(source, Some(line.line), 0, run, 0)
         .ok_or("no free interrupt vector")?;
     let signal = io_apic::Signal {

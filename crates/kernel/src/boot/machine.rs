@@ -1,8 +1,8 @@
 //! Implements the trait `Machine` for bare metal, with `arch` and `drivers`.
 
 use super::notes::{LOG, TRACE};
-use super::power;
 use super::screen::{self, ScreenHandle};
+use super::{power, power_button};
 use crate::arch::view::{CoreView, CpuView, InterruptsView};
 use crate::arch::{apic, clock, core_local, cpu, interrupts};
 use crate::base::boot_inputs::BootInputs;
@@ -27,7 +27,7 @@ use crate::base::tpm::TpmPort;
 use crate::base::trace::Trace;
 use crate::base::virtual_processor::VirtualProcessor;
 use crate::drivers::devices::view::DevicesView;
-use crate::drivers::devices::{Devices, ResetError};
+use crate::drivers::devices::{Devices, ResetError, Setup};
 use crate::drivers::pci::address::Address;
 use crate::drivers::serial::{self, SerialConsole};
 use crate::drivers::tpm;
@@ -62,7 +62,7 @@ impl Metal {
         boot: BootView,
         inputs: BootInputs,
         cores_present: usize,
-        devices: Option<Devices>,
+        devices: Option<Setup>,
         tpm: Option<Box<dyn TpmPort + Send>>,
     ) -> Self {
         let screen = boot.framebuffer.map(|_| ScreenHandle);
@@ -72,7 +72,7 @@ impl Metal {
             cores_present: cores_present.max(1),
             serial: SerialConsole,
             screen,
-            devices,
+            devices: devices.map(|setup| Devices::new(setup, clock::now())),
             tpm,
             pool: EntropyPool::new(),
         }
@@ -306,8 +306,15 @@ impl Machine for Metal {
         Some(&sched::sampling::Sampler)
     }
 
+    fn take_power_button(&mut self) -> bool {
+        power_button::take_press()
+    }
+
     fn power(&mut self, action: PowerAction) {
         serial::flush();
+        if let (PowerAction::PowerOff, Some(devices)) = (action, &mut self.devices) {
+            devices.shut_down(&mut clock::now);
+        }
         if let Some(port) = &mut self.tpm {
             // Power goes whether it has heard or not.
             let _ = tpm::shut_down(&mut **port, &mut clock::now);

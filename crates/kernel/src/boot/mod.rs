@@ -25,6 +25,8 @@ mod notes;
 #[cfg(target_os = "none")]
 mod power;
 #[cfg(target_os = "none")]
+mod power_button;
+#[cfg(target_os = "none")]
 mod screen;
 #[cfg(target_os = "none")]
 mod start;

@@ -140,6 +140,7 @@ extern "C" fn on_own_stack(_: usize) -> ! {
     cores::start_others(&acpi, &mut found.missing);
     step("cores");
     power::set(&acpi);
+    super::power_button::start(&acpi, &mut found.missing);
     connect_serial(&acpi, &mut found.missing);
     let screen = screen::start(
         found.description.screen,
@@ -174,7 +175,8 @@ extern "C" fn on_own_stack(_: usize) -> ! {
         log(Level::Error, format_args!("cannot start a worker: {error}"));
     }
     let cores_present = acpi.cores.len() + acpi.cores_more;
-    control::start(Metal::new(boot, inputs, cores_present, devices, tpm));
+    let metal = move || Metal::new(boot, inputs, cores_present, devices, tpm);
+    control::start(alloc::boxed::Box::new(metal));
     sched::idle()
 }
 

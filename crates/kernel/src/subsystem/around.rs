@@ -239,6 +239,17 @@ impl Around {
         self.each(|subsystem, _| subsystem.settle());
     }
 
+    /// Like `poweroff force`: whoever presses the button cannot be asked.
+    #[cold]
+    pub fn on_power_button(&mut self) {
+        self.note(
+            Level::Warn,
+            "power",
+            format_args!("the power button was pressed; powering off"),
+        );
+        self.want_power(PowerAction::PowerOff);
+    }
+
     /// When the power goes at the latest.
     pub fn power_deadline(&self) -> Option<Instant> {
         self.power_wanted.map(|(_, at)| at)

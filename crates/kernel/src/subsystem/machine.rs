@@ -117,6 +117,10 @@ pub trait Machine: Any {
     fn profiler(&self) -> Option<&dyn Profiler> {
         None
     }
+    /// Was the power button pressed since the last call?
+    fn take_power_button(&mut self) -> bool {
+        false
+    }
     /// Restarts the machine or switches it off; on metal it does not return.
     fn power(&mut self, action: PowerAction);
     /// Breaks something on purpose.

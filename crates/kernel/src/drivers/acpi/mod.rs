@@ -11,7 +11,7 @@ mod tables;
 mod tpm2;
 
 pub use mcfg::PciMemory;
-pub use power::{PowerOff, Register, Reset, Space};
+pub use power::{PowerButton, PowerOff, Register, Reset, Space};
 pub use tpm2::{LogArea, OtherStart, TpmInterface, TpmTable};
 
 use crate::base::fixed::Vec;
@@ -48,6 +48,7 @@ pub struct Acpi {
     pub tpm: Option<TpmTable>,
     pub reset: Option<Reset>,
     pub power_off: Option<PowerOff>,
+    pub power_button: Option<PowerButton>,
     /// Is there a keyboard controller, according to the tables?
     /// The register of the real-time clock that holds the century.
     pub century: Option<u8>,

@@ -35,6 +35,22 @@ pub enum PowerOff {
     Sleep { register: Register, value: u8 },
 }
 
+/// The power button as a fixed event (4.8.2.2.1.1), which needs no AML.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct PowerButton {
+    pub irq: u8,
+    /// The control register, whose first bit says whether events raise that interrupt.
+    pub control: u16,
+    /// The port and the value that make the firmware set this bit.
+    pub hand_over: Option<(u16, u8)>,
+    pub fixed_events: [Option<EventBlock>; 2],
+    pub general_events: [Option<EventBlock>; 2],
+}
+
+/// The first ports of status bits and of as many enable bits, which follow them.
+pub type EventBlock = (u16, u16);
+
+const BUTTON_NEEDS_AML: u32 = 1 << 4;
 const SLEEP_ENABLE: u16 = 1 << 13;
 const SLEEP_ENABLE_REDUCED: u8 = 1 << 5;
 const HARDWARE_REDUCED: u32 = 1 << 20;
@@ -55,6 +71,8 @@ pub fn parse(table: &Table, acpi: &mut Acpi, read: Reader<'_>) {
         let architecture = table.u16_at(109).unwrap_or(0);
         acpi.has_keyboard_controller = Some(architecture & HAS_KEYBOARD_CONTROLLER != 0);
     }
+    acpi.power_button =
+        power_button(table).filter(|_| !is_reduced && flags & BUTTON_NEEDS_AML == 0);
     acpi.power_off = sleep_types(table, read).and_then(|(type_a, type_b)| match is_reduced {
         true => register_at(table, 244).map(|register| PowerOff::Sleep {
             register,
@@ -69,13 +87,30 @@ pub fn parse(table: &Table, acpi: &mut Acpi, read: Reader<'_>) {
     });
 }
 
+fn port_at(table: &Table, offset: usize) -> Option<u16> {
+    u16::try_from(table.u32_at(offset)?)
+        .ok()
+        .filter(|port| *port != 0)
+}
+
 fn control_blocks(table: &Table) -> Option<(u16, Option<u16>)> {
-    let port = |offset| {
-        u16::try_from(table.u32_at(offset)?)
-            .ok()
-            .filter(|port| *port != 0)
+    Some((port_at(table, 64)?, port_at(table, 68)))
+}
+
+fn power_button(table: &Table) -> Option<PowerButton> {
+    let block = |port, length| {
+        let (port, bytes) = (port_at(table, port)?, u16::from(table.u8_at(length)?));
+        port.checked_add(bytes)
+            .filter(|_| bytes >= 2)
+            .map(|_| (port, port + bytes / 2))
     };
-    Some((port(64)?, port(68)))
+    Some(PowerButton {
+        irq: table.u16_at(46)?.try_into().ok()?,
+        control: port_at(table, 64)?,
+        hand_over: port_at(table, 48).zip(table.u8_at(52)),
+        fixed_events: [Some(block(56, 88)?), block(60, 88)],
+        general_events: [block(80, 92), block(84, 93)],
+    })
 }
 
 /// A generic address (5.2.3.2) in memory or among the ports.

@@ -133,7 +133,8 @@ impl Entry {
         let table = MessageTable::find(function, capabilities, &self.bars, map);
         let interrupts = match table.filter(|table| table.count() > QUEUES_MESSAGE) {
             Some(table) => connect_messages(table, config, platform, index, source),
-            None => connect_line(&self.function, config, platform),
+            None => connect_line(&self.function, config, platform)
+                .map_or(Interrupts::Polled, Interrupts::Line),
         };
         transport.set_messages(matches!(interrupts, Interrupts::Messages { .. }));
         self.link = Some(Link {
@@ -197,19 +198,14 @@ fn connect_messages(
     }
 }
 
-fn connect_line(
+pub fn connect_line(
     function: &Function,
     config: &dyn ConfigSpace,
     platform: &mut dyn Platform,
-) -> Interrupts {
-    let line = function.interrupt_line(config);
-    match line.and_then(|line| platform.connect_line(line)) {
-        Some(line) => {
-            function.command(config, 0, COMMAND_NO_LINE);
-            Interrupts::Line(line)
-        }
-        None => Interrupts::Polled,
-    }
+) -> Option<u8> {
+    let line = platform.connect_line(function.interrupt_line(config)?)?;
+    function.command(config, 0, COMMAND_NO_LINE);
+    Some(line)
 }
 
 impl Interrupts {

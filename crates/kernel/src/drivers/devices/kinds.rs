@@ -1,14 +1,30 @@
-//! The virtio device types that have a driver.
+//! The device types that have a driver.
 
 use super::driver::{Driver, VirtioKind};
+use crate::drivers::controller::ControllerKind;
+use crate::drivers::pci::function::Function;
 use crate::drivers::virtio::block::{self, BlockDriver};
 use crate::drivers::virtio::console::{self, ConsoleDriver};
 use crate::drivers::virtio::entropy::{self, EntropyDriver};
 use crate::drivers::virtio::gpu::{self, GpuDriver};
 use crate::drivers::virtio::input::{self, InputDriver};
 use crate::drivers::virtio::network::{self, NetworkCard};
+use crate::drivers::{ahci, e1000, nvme, usb, virtio, vmxnet3};
 use crate::limits::{DISPLAYS_MAX, ENTROPY_SOURCES_MAX, VIRTIO_CONSOLES_MAX};
 use alloc::boxed::Box;
+
+static CONTROLLERS: &[ControllerKind] = &[
+    ahci::KIND,
+    e1000::KIND,
+    nvme::KIND,
+    usb::KIND,
+    virtio::scsi::KIND,
+    vmxnet3::KIND,
+];
+
+pub fn controller_for(function: &Function) -> Option<&'static ControllerKind> {
+    CONTROLLERS.iter().find(|kind| (kind.drives)(function))
+}
 
 pub static KINDS: &[VirtioKind] = &[
     VirtioKind {

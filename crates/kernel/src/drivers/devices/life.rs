@@ -3,8 +3,8 @@
 use super::entry::{Entry, Interrupts, State};
 use super::platform::Signals;
 use super::slots::SlotEntry;
-use super::undriven;
 use super::{Devices, DriverSlot};
+use super::{kinds, undriven};
 use crate::base::log::Level;
 use crate::base::time::{Duration, Instant};
 use crate::drivers::devices::driver::Event;
@@ -48,6 +48,13 @@ impl Devices {
             }
             return self.watch_slot(&function);
         }
+        if kinds::controller_for(&function).is_some() {
+            return match loss {
+                Some(_) => self.start(index, now),
+                // Every chipset has a SATA controller; an empty one is not worth time and memory.
+                None => entry.become_state(State::Idle, now, format_args!("no disk attached")),
+            };
+        }
         entry.is_missed = loss.is_some();
         match loss {
             _ if class::needs_no_driver(function.class, function.subclass) => {
@@ -80,8 +87,12 @@ impl Devices {
         Some(oldest)
     }
 
-    /// Starts a virtio device, if there is a driver for it.
+    /// Starts a device, if there is a driver for it.
     pub(super) fn start(&mut self, index: usize, now: Instant) {
+        if let Some(kind) = kinds::controller_for(&self.entries[index].function) {
+            let started = self.start_controller(index, kind, now);
+            return started.unwrap_or_else(|error| self.refuse(index, &error, now));
+        }
         let entry = &mut self.entries[index];
         let number = entry.function.virtio_kind().unwrap_or_default();
         let kind = self.setup.kinds.iter().find(|kind| kind.number == number);
@@ -117,15 +128,16 @@ impl Devices {
         kind: u16,
         make: fn(usize) -> Option<Box<dyn super::Driver>>,
     ) -> Option<usize> {
-        let of_kind = |slot: &&DriverSlot| slot.kind == kind;
         let mut drivers = self.drivers.iter();
         let idle = drivers.position(|slot| slot.kind == kind && slot.entry.is_none());
         if idle.is_some() || self.drivers.len() == DRIVERS_MAX {
             return idle;
         }
-        let driver = make(self.drivers.iter().filter(of_kind).count())?;
+        let place = self.free_place(kind);
+        let driver = make(place)?;
         self.drivers.push(DriverSlot {
             kind,
+            place,
             driver,
             entry: None,
         });
@@ -144,7 +156,17 @@ impl Devices {
         if self.entries[index].is_placed(capabilities) {
             return Ok(());
         }
+        self.assign_addresses(index)
+    }
+
+    /// Sizes the BARs, and assigns addresses to those that have none.
+    pub(super) fn assign_addresses(&mut self, index: usize) -> Result<(), StartError> {
+        let config = self.setup.config.as_ref();
+        let function = self.entries[index].function;
         self.entries[index].size(config);
+        if self.entries[index].bars.iter().all(|bar| bar.start != 0) {
+            return Ok(());
+        }
         let bus = self.entries[index].function.address.bus();
         let windows = self.windows_of_bus(bus);
         let mut bars = self.entries[index].bars.clone();
@@ -230,7 +252,7 @@ impl Devices {
     }
 
     /// Marks a device that could not be started as failed.
-    fn refuse(&mut self, index: usize, error: &StartError, now: Instant) {
+    pub(super) fn refuse(&mut self, index: usize, error: &StartError, now: Instant) {
         if let StartError::Protocol(error) = error {
             self.entries[index].last_error = Some(*error);
             self.entries[index].errors += 1;
@@ -248,8 +270,7 @@ impl Devices {
     /// A device was removed; `is_there` says whether it still responds.
     pub(super) fn lose(&mut self, index: usize, why: &str, is_there: bool, now: Instant) {
         self.say(index, Level::Warn, now, format_args!("{why}"));
-        let driver = self.entries[index].driver;
-        let label = driver.map_or("", |driver| self.drivers[driver].driver.label());
+        let label = self.label(index);
         self.end(index, is_there);
         let name = if label.is_empty() { "it" } else { label };
         self.entries[index].become_state(State::Gone, now, format_args!("{name} {why}"));
@@ -257,6 +278,9 @@ impl Devices {
 
     /// Detaches the driver and takes back all resources of the device.
     pub(super) fn end(&mut self, index: usize, is_there: bool) {
+        if let Some(controller) = self.controller_of(index) {
+            self.end_controller(controller, is_there);
+        }
         let driver = self.entries[index].driver;
         if let Some(driver) = driver {
             self.drivers[driver].driver.stop();
@@ -285,7 +309,10 @@ impl Devices {
         if let Some(driver) = entry.driver {
             self.drivers[driver].driver.stop();
         }
-        self.tell_to_reset(index, now);
+        match self.controller_of(index) {
+            Some(controller) => self.reset_controller(controller, true),
+            None => self.tell_to_reset(index, now),
+        }
     }
 
     /// Resets a device after a protocol error, or disables it after `DEVICE_ERRORS_MAX` of
@@ -350,14 +377,20 @@ impl Devices {
         }
     }
 
-    fn say(&self, index: usize, level: Level, now: Instant, what: fmt::Arguments<'_>) {
+    pub(super) fn say(&self, index: usize, level: Level, now: Instant, what: fmt::Arguments<'_>) {
         let entry = &self.entries[index];
-        let slot = entry.driver.and_then(|driver| self.drivers.get(driver));
-        let label = slot.map_or("", |slot| slot.driver.label());
+        let label = self.label(index);
         let (address, name) = (entry.function.address, super::what(&entry.function));
         let gap = if label.is_empty() { "" } else { " " };
         let text = format_args!("{name} {address}{gap}{label} {what}");
         self.setup.platform.log(now, level, text);
+    }
+
+    fn label(&self, index: usize) -> &'static str {
+        match self.entries[index].driver {
+            Some(driver) => self.drivers[driver].driver.label(),
+            None => self.card_name(index).unwrap_or_default(),
+        }
     }
 
     fn watch_slot(&mut self, function: &Function) {

@@ -4,6 +4,7 @@
 //! Drivers outlive their devices: a device that is plugged in again gets its previous
 //! driver, name and memory.
 
+mod controllers;
 pub mod driver;
 mod entry;
 pub mod kinds;
@@ -21,6 +22,8 @@ use crate::base::log::Level;
 use crate::base::metric::Usage;
 use crate::base::network_port::NetworkPort;
 use crate::base::time::{Duration, Instant};
+use crate::drivers::controller::card::Card;
+use crate::drivers::controller::disk::Requests;
 use crate::drivers::pci::address::Address;
 use crate::drivers::pci::assign::Windows;
 use crate::drivers::pci::class;
@@ -28,9 +31,14 @@ use crate::drivers::pci::config::ConfigSpace;
 use crate::drivers::pci::enumerate::visit_all;
 use crate::drivers::pci::function::{Function, Header};
 use crate::drivers::virtio::network;
-use crate::limits::{DEVICE_LINES_MAX, DRIVERS_MAX, HOT_PLUG_SLOTS_MAX, PCI_FUNCTIONS_MAX};
+use crate::limits::{
+    DEVICE_LINES_MAX, DISKS_MAX, DRIVERS_MAX, HOT_PLUG_SLOTS_MAX, NETWORK_PORTS_MAX,
+    PCI_FUNCTIONS_MAX, USB_DEVICES_MAX,
+};
 use alloc::boxed::Box;
+use alloc::rc::Rc;
 use alloc::vec::Vec;
+use controllers::Controller;
 use driver::{Driver, VirtioKind};
 use entry::{Entry, Interrupts, State};
 use platform::Platform;
@@ -41,10 +49,14 @@ use view::{DeviceView, DevicesView};
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// How often devices are checked for removal and for requested resets.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+/// How long the boot waits for disks that spin up and for USB devices.
+const SETTLE_PATIENCE: Duration = Duration::from_secs(10);
 
 /// A driver, and the entry of its device.
 struct DriverSlot {
     kind: u16,
+    /// Its number among the devices of its type.
+    place: usize,
     driver: Box<dyn Driver>,
     entry: Option<usize>,
 }
@@ -65,6 +77,12 @@ pub struct Devices {
     entries: Vec<Entry>,
     drivers: Vec<DriverSlot>,
     slots: Vec<SlotEntry>,
+    controllers: Vec<Controller>,
+    /// The disks and cards of controllers, by their numbers; virtio drivers have the others.
+    disks: [Option<Rc<Requests>>; DISKS_MAX],
+    cards: [Option<Box<Card>>; NETWORK_PORTS_MAX],
+    /// Has one of them come or gone?
+    has_news: bool,
     start: Start,
     unlisted: u64,
     next_look: Instant,
@@ -76,6 +94,10 @@ enum Start {
     Searching,
     /// These functions are still to be added.
     Adding(Vec<Function>),
+    /// Controllers are looking for what is attached to them.
+    Settling {
+        until: Instant,
+    },
     Done,
 }
 
@@ -105,6 +127,10 @@ impl Devices {
             entries: Vec::with_capacity(PCI_FUNCTIONS_MAX),
             drivers: Vec::with_capacity(DRIVERS_MAX),
             slots: Vec::with_capacity(HOT_PLUG_SLOTS_MAX),
+            controllers: Vec::new(),
+            disks: Default::default(),
+            cards: Default::default(),
+            has_news: false,
             start: Start::Waiting,
             unlisted: 0,
             next_look: now + LOOK_INTERVAL,
@@ -137,14 +163,21 @@ impl Devices {
             Start::Adding(found) => match found.pop() {
                 Some(function) => self.add(function, now),
                 None => {
-                    self.start = Start::Done;
+                    self.start = Start::Settling {
+                        until: now + SETTLE_PATIENCE,
+                    };
                     let (all, driven) = (self.entries.len(), self.drivers.len());
                     let text = format_args!("found {all} PCI functions, {driven} virtio devices");
                     self.setup.platform.log(now, Level::Debug, text);
                 }
             },
-            Start::Done => {}
+            Start::Settling { .. } | Start::Done => {}
         }
+    }
+
+    fn may_end_start(&self, now: Instant) -> bool {
+        let are_settled = || self.controllers.iter().all(|it| it.host.is_settled());
+        matches!(self.start, Start::Settling { until } if now >= until || are_settled())
     }
 
     /// Handles interrupts, deadlines and changes of all devices.
@@ -159,6 +192,13 @@ impl Devices {
                 _ => {}
             }
         }
+        self.poll_controllers(now, &signals, is_look);
+        if self.may_end_start(now) {
+            self.start = Start::Done;
+        }
+        if self.has_news && self.are_started() {
+            self.give_names(now);
+        }
         for line in 0..DEVICE_LINES_MAX as u8 {
             if signals.lines & 1 << line != 0 {
                 self.setup.platform.open_line(line);
@@ -172,7 +212,12 @@ impl Devices {
 
     /// Called before the loop sleeps; true if a device has something to handle already.
     pub fn rest(&mut self, now: Instant) -> bool {
-        let mut has_more = !self.are_started();
+        let mut has_more = !self.controllers.is_empty() && self.rest_controllers(now);
+        has_more |= match self.start {
+            Start::Done => self.has_news,
+            Start::Settling { .. } => self.may_end_start(now),
+            _ => true,
+        };
         for index in 0..self.drivers.len() {
             match self.drivers[index].driver.rest() {
                 Ok(more) => has_more |= more,
@@ -201,6 +246,9 @@ impl Devices {
                 earliest(at);
             }
         }
+        for controller in &self.controllers {
+            earliest(controller.next_deadline(now));
+        }
         for slot in &self.slots {
             if slot.slot.next_deadline().is_some() {
                 earliest(now + POLL_INTERVAL);
@@ -211,12 +259,16 @@ impl Devices {
 
     /// Driver number `place` of a type, whether it has a device or not.
     pub fn of_kind(&mut self, kind: u16, place: usize) -> Option<&mut (dyn Driver + 'static)> {
-        let mut of_kind = self.drivers.iter_mut().filter(|slot| slot.kind == kind);
-        of_kind.nth(place).map(|slot| slot.driver.as_mut())
+        let mut slots = self.drivers.iter_mut();
+        let slot = slots.find(|slot| slot.kind == kind && slot.place == place)?;
+        Some(slot.driver.as_mut())
     }
 
     /// Network port `index`; it stays when its card is removed.
     pub fn port(&mut self, index: usize) -> Option<&mut dyn NetworkPort> {
+        if self.cards.get(index)?.is_some() {
+            return Some(self.cards[index].as_deref_mut()?);
+        }
         self.of_kind(network::KIND, index)?.network_port()
     }
 
@@ -225,13 +277,15 @@ impl Devices {
         let index = self.find(address).ok_or(ResetError::NoSuchDevice)?;
         match self.entries[index].state {
             State::Gone => Err(ResetError::Gone),
-            State::Idle => Err(ResetError::NoDriver),
+            State::Idle if kinds::controller_for(&self.entries[index].function).is_none() => {
+                Err(ResetError::NoDriver)
+            }
             State::Resetting { .. } => Ok(()),
             State::Driven => {
                 self.begin_reset(index, now, format_args!("was reset by command"));
                 Ok(())
             }
-            State::Failed => {
+            State::Idle | State::Failed => {
                 self.entries[index].errors = 0;
                 self.start(index, now);
                 Ok(())
@@ -243,9 +297,14 @@ impl Devices {
         view.devices.clear();
         view.unlisted = self.unlisted;
         view.access = self.setup.access;
-        for entry in &self.entries {
+        view.units.clear();
+        for (index, entry) in self.entries.iter().enumerate() {
+            let mut device = self.view_of(entry);
+            if let Some(controller) = self.controller_of(index) {
+                self.view_controller(controller, &mut device, &mut view.units);
+            }
             // Both tables have the same capacity.
-            let _ = view.devices.push(self.view_of(entry));
+            let _ = view.devices.push(device);
         }
         view.devices.sort_unstable_by_key(|device| device.address);
     }
@@ -260,6 +319,7 @@ impl Devices {
             address: function.address,
             vendor: function.vendor,
             device: function.device,
+            class: [function.class, function.subclass, function.interface],
             what: what(function),
             driver: slot.map_or(self.bridge_driver(entry), |slot| slot.driver.name()),
             label: slot.map_or("", |slot| slot.driver.label()),
@@ -309,8 +369,19 @@ impl Devices {
             .drivers
             .iter()
             .filter(|slot| slot.kind == network::KIND);
-        let limit = crate::limits::NETWORK_PORTS_MAX;
-        visit(&Usage::of("NETWORK_PORTS_MAX", limit).used(ports.count() as u64));
+        let ports = ports.count() + self.cards.iter().flatten().count();
+        visit(&usage!(NETWORK_PORTS_MAX, used: ports));
+        for host in self.controllers.iter().map(|it| &it.host) {
+            let units = host.units.borrow();
+            if let count @ 1.. = units
+                .iter()
+                .filter(|it| it.shown.borrow().id.is_some())
+                .count()
+            {
+                visit(&usage!(USB_DEVICES_MAX, used: count));
+                visit(&host.keys.borrow().level("USB_KEY_EVENTS_MAX"));
+            }
+        }
     }
 
     fn find(&self, address: Address) -> Option<usize> {

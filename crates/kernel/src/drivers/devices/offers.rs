@@ -13,6 +13,9 @@ use crate::limits::{ENTROPY_SOURCES_MAX, INPUT_DEVICES_MAX};
 impl Devices {
     /// Disk `index`; `None` while it is unplugged.
     pub fn disk(&mut self, index: usize) -> Option<&mut dyn Disk> {
+        if self.disks.get(index)?.is_some() {
+            return Some(self.disks[index].as_mut()?);
+        }
         self.of_kind(block::KIND, index)?.disk()
     }
 
@@ -48,7 +51,7 @@ impl Devices {
         if let Some(display) = self.display() {
             display.set_keymap(keymap);
         }
-        for place in 0..INPUT_DEVICES_MAX {
+        for place in 0..INPUT_DEVICES_MAX + self.controllers.len() {
             while let Some(event) = self.next_input(place) {
                 match self.display() {
                     Some(display) if event.class() == InputClass::Keyboard => {
@@ -70,7 +73,11 @@ impl Devices {
         }
     }
 
+    /// Controllers follow the virtio devices.
     fn next_input(&mut self, place: usize) -> Option<InputEvent> {
-        self.of_kind(input::KIND, place)?.input()?.next_event()
+        match place.checked_sub(INPUT_DEVICES_MAX) {
+            Some(index) => self.controllers[index].host.keys.borrow_mut().pop(),
+            None => self.of_kind(input::KIND, place)?.input()?.next_event(),
+        }
     }
 }

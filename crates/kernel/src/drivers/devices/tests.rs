@@ -1,5 +1,10 @@
 //! The life cycle of devices: start, protocol error, reset, hot plug.
 
+mod bus;
+mod controllers;
+mod models;
+mod usb_model;
+
 use super::kinds::KINDS;
 use super::platform::{Platform, Signal, Signals};
 use super::view::{DeviceView, DevicesView};

@@ -16,7 +16,7 @@ pub fn loss(
         (0x01, 0x06) if !has_sata_device(function, config, platform) => None,
         (0x01, _) => Some("its disks cannot be used"),
         (0x02 | 0x0d, _) => Some("its network cannot be used"),
-        (0x0c, 0x03) => Some("USB disks and network adapters cannot be used"),
+        (0x0c, 0x03) => Some("its USB devices cannot be used"),
         _ => None,
     }
 }

@@ -5,14 +5,27 @@ use crate::base::time::Instant;
 use crate::drivers::pci::address::Address;
 use crate::drivers::virtio::queue::QueueView;
 use crate::limits::{DEVICE_QUEUES_SHOWN_MAX, DEVICE_REASON_BYTES, PCI_FUNCTIONS_MAX};
+use alloc::string::String;
 
 #[derive(Clone, Debug, Default)]
 pub struct DevicesView {
     pub devices: Vec<DeviceView, PCI_FUNCTIONS_MAX>,
+    pub units: alloc::vec::Vec<UnitView>,
     /// Functions that were not listed because the table was full.
     pub unlisted: u64,
     /// How configuration space is accessed, or why it is not available.
     pub access: &'static str,
+}
+
+impl DevicesView {
+    /// Does a device replace what the boot has found missing?
+    pub fn make_up_for(&self, what: &str) -> bool {
+        what == "keyboard"
+            && self
+                .units
+                .iter()
+                .any(|it| (it.what, it.state) == ("USB keyboard", "driven"))
+    }
 }
 
 pub type Reason = Text<DEVICE_REASON_BYTES>;
@@ -22,6 +35,8 @@ pub struct DeviceView {
     pub address: Address,
     pub vendor: u16,
     pub device: u16,
+    /// Class, subclass, programming interface.
+    pub class: [u8; 3],
     /// A description, such as `virtio disk`.
     pub what: &'static str,
     /// Empty without a driver.
@@ -45,4 +60,21 @@ pub struct DeviceView {
     /// The field of the last protocol error; empty if there was none.
     pub last_error: &'static str,
     pub queues: Vec<QueueView, DEVICE_QUEUES_SHOWN_MAX>,
+}
+
+/// A device behind a controller.
+#[derive(Clone, Debug, Default)]
+pub struct UnitView {
+    pub controller: String,
+    /// Such as `2`, or `2.1` behind a hub.
+    pub port: String,
+    /// Vendor and product of a USB device.
+    pub id: Option<(u16, u16)>,
+    pub what: &'static str,
+    pub model: String,
+    /// Such as `disk0`; empty if it has no name.
+    pub label: &'static str,
+    pub state: &'static str,
+    pub errors: u64,
+    pub reason: String,
 }

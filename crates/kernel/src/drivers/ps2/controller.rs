@@ -80,7 +80,9 @@ impl Ps2Error {
     /// The reason in `status`.
     pub const fn reason(self) -> &'static str {
         match self {
-            Self::Missing => "no PS/2 controller at port 0x64; use the serial console",
+            Self::Missing => {
+                "no PS/2 controller at port 0x64; use a USB keyboard or the serial console"
+            }
             Self::NeverEmpty => {
                 "the PS/2 controller does not stop sending; unplug its devices or use the serial console"
             }
@@ -90,7 +92,9 @@ impl Ps2Error {
             Self::NoAnswer => {
                 "the PS/2 controller does not respond; power-cycle the machine or use the serial console"
             }
-            Self::SelfTest(_) => "the PS/2 controller failed its self-test; use the serial console",
+            Self::SelfTest(_) => {
+                "the PS/2 controller failed its self-test; use a USB keyboard or the serial console"
+            }
             Self::PortTest(_) => {
                 "the PS/2 keyboard port failed its test; check the plug or use the serial console"
             }

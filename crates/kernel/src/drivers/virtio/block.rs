@@ -27,7 +27,7 @@ use config::Config;
 
 pub const KIND: u16 = 2;
 
-const NAMES: [&str; DISKS_MAX] = [
+pub const NAMES: [&str; DISKS_MAX] = [
     "disk0", "disk1", "disk2", "disk3", "disk4", "disk5", "disk6", "disk7",
 ];
 
@@ -135,20 +135,7 @@ impl BlockDriver {
     }
 
     fn finish(&mut self, done: DiskDone) {
-        let bytes = done.request.sectors.saturating_mul(SECTOR_BYTES as u64);
-        match (&done.result, done.request.operation) {
-            (Err(_), _) => self.view.failed += 1,
-            (Ok(()), DiskOperation::Read) => {
-                self.view.reads += 1;
-                self.view.read_bytes += bytes;
-            }
-            (Ok(()), DiskOperation::Write) => {
-                self.view.writes += 1;
-                self.view.written_bytes += bytes;
-            }
-            (Ok(()), DiskOperation::Flush) => self.view.flushes += 1,
-            (Ok(()), DiskOperation::Discard | DiskOperation::WriteZeroes) => self.view.others += 1,
-        }
+        self.view.count(&done);
         let kept = self.done.push(done);
         crate::invariant!(kept.is_ok(), "more answers than requests of {}", self.name);
     }

@@ -18,6 +18,7 @@ pub mod network;
 pub mod pci;
 pub mod protocol_error;
 pub mod queue;
+pub mod scsi;
 #[cfg(test)]
 mod tests;
 pub mod transport;

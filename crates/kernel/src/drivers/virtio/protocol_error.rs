@@ -1,4 +1,4 @@
-//! Violations of the virtio protocol by a device.
+//! Violations of its protocol by a device.
 
 use core::fmt;
 
@@ -24,6 +24,8 @@ pub enum ProtocolError {
     },
     /// A field of its configuration or of a response has an invalid value.
     Field { name: &'static str, value: u64 },
+    /// The device has not done something in time.
+    Timeout { name: &'static str },
 }
 
 impl ProtocolError {
@@ -33,7 +35,7 @@ impl ProtocolError {
             Self::UsedIndex { .. } => "used index",
             Self::UsedId { .. } | Self::UsedIdle { .. } => "used id",
             Self::UsedLength { .. } => "used length",
-            Self::Field { name, .. } => name,
+            Self::Field { name, .. } | Self::Timeout { name } => name,
         }
     }
 }
@@ -65,6 +67,7 @@ impl fmt::Display for ProtocolError {
                 "queue {queue}: used length {bytes} exceeds the buffer of {offered}"
             ),
             Self::Field { name, value } => write!(f, "{name} is {value}"),
+            Self::Timeout { name } => write!(f, "{name} timed out"),
         }
     }
 }

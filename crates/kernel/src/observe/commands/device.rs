@@ -36,6 +36,18 @@ fn list(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failur
             device.since, device.reason.as_str()
         });
     }
+    if !view.units.is_empty() {
+        let mut table = report.table(
+            "attached",
+            columns![controller port device model name state errors reason],
+        );
+        for unit in &view.units {
+            table.row(cells! {
+                unit.controller.as_str(), unit.port.as_str(), unit.what, unit.model.as_str(),
+                or_none(unit.label), unit.state, unit.errors, unit.reason.as_str()
+            });
+        }
+    }
     if view.unlisted > 0 {
         report
             .fields("not listed")

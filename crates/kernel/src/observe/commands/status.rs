@@ -137,7 +137,13 @@ const fn mode_name(mode: ShellMode) -> &'static str {
 
 fn add_missing(around: &Around, report: &mut Report) {
     let mut table = report.table("missing", &["what", "reason"]);
-    for (what, reason) in &around.boot().missing {
+    let devices = around.devices();
+    for (what, reason) in around
+        .boot()
+        .missing
+        .iter()
+        .filter(|it| !devices.make_up_for(it.0))
+    {
         table.row(&[(*what).into(), (*reason).into()]);
     }
     let storage = around.get::<Storage>();
@@ -150,10 +156,14 @@ fn add_missing(around: &Around, report: &mut Report) {
     if let Some(problem) = around.get::<Database>().problem() {
         table.row(&["replicated data".into(), problem.into()]);
     }
-    let devices = around.devices();
+
     for device in devices.devices.iter().filter(|device| device.is_missed) {
         let what = format_args!("{} {}", device.what, device.address);
         table.row(&[what.into(), device.reason.as_str().into()]);
+    }
+    for unit in devices.units.iter().filter(|unit| unit.state == "failed") {
+        let what = format_args!("{} {} port {}", unit.what, unit.controller, unit.port);
+        table.row(&[what.into(), unit.reason.as_str().into()]);
     }
 }
 

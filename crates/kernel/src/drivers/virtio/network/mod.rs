@@ -5,7 +5,7 @@
 //! which they were built.
 //! Invariant: every buffer is in a pool, in one of the two queues, or with the caller.
 
-mod frames;
+pub mod frames;
 mod header;
 mod receive;
 mod send;
@@ -37,7 +37,7 @@ use settings::Settings;
 /// The virtio device ID.
 pub const KIND: u16 = 1;
 
-const NAMES: [&str; NETWORK_PORTS_MAX] = ["eth0", "eth1", "eth2", "eth3"];
+pub const NAMES: [&str; NETWORK_PORTS_MAX] = ["eth0", "eth1", "eth2", "eth3"];
 /// The largest frame that can be sent with segmentation offload, including headers.
 const SEGMENT_FRAME_BYTES_MAX: usize = 65_535;
 

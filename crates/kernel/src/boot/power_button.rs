@@ -1,0 +1,70 @@
+//! The ACPI power button, which monitors also press to shut a guest down.
+
+use super::control;
+use super::interrupt_lines::route_line;
+use super::notes::{Missing, note};
+use crate::arch::port;
+use crate::drivers::acpi::{Acpi, PowerButton};
+use core::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use spin::Once;
+
+/// In the status and enable registers of fixed events (ACPI 6.5, 4.8.3.1).
+const PRESSED: u16 = 1 << 8;
+
+static BUTTON: Once<PowerButton> = Once::new();
+static IS_PRESSED: AtomicBool = AtomicBool::new(false);
+
+pub fn start(acpi: &Acpi, missing: &mut Missing) {
+    let Some(button) = acpi.power_button else {
+        return;
+    };
+    BUTTON.call_once(|| button);
+    if let Some((command, value)) = button
+        .hand_over
+        .filter(|_| port::read_u16(button.control) & 1 == 0)
+    {
+        port::write_u8(command, value);
+    }
+    silence_others(&button);
+    for (status, _) in button.fixed_events.into_iter().flatten() {
+        // The press that has switched the machine on.
+        port::write_u16(status, PRESSED);
+    }
+    let mut line = acpi.line_of(button.irq);
+    // Unlike the other legacy interrupts, unless the tables say otherwise (5.2.9).
+    if !acpi.overrides.contains(&line) {
+        (line.is_level, line.is_active_low) = (true, true);
+    }
+    if let Err(reason) = route_line(line, "power button", on_interrupt) {
+        note(missing, "power button", reason);
+    }
+}
+
+/// The other events need AML, and would keep the interrupt raised.
+fn silence_others(button: &PowerButton) {
+    for (status, enable) in button.general_events.into_iter().flatten() {
+        (0..enable - status).for_each(|index| port::write_u8(enable + index, 0));
+    }
+    for (_, enable) in button.fixed_events.into_iter().flatten() {
+        port::write_u16(enable, PRESSED);
+    }
+}
+
+fn on_interrupt(_: usize) {
+    let Some(button) = BUTTON.get() else {
+        return;
+    };
+    // The firmware may have enabled some while it handed over.
+    silence_others(button);
+    for (status, _) in button.fixed_events.into_iter().flatten() {
+        if port::read_u16(status) & PRESSED != 0 {
+            port::write_u16(status, PRESSED);
+            IS_PRESSED.store(true, Relaxed);
+            control::wake();
+        }
+    }
+}
+
+pub fn take_press() -> bool {
+    IS_PRESSED.load(Relaxed) && IS_PRESSED.swap(false, Relaxed)
+}

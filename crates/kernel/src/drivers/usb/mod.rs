@@ -1,0 +1,15 @@
+//! USB on an xHCI controller: hubs, keyboards and disks.
+//!
+//! Each port is a task that starts its device, runs that device's driver, and cleans up when the
+//! driver returns. A hub's driver runs the tasks of its ports. No task is cancelled: once a device
+//! or a hub above it is gone, its transfers fail, and it unwinds.
+
+mod descriptors;
+mod device;
+mod hub;
+mod keyboard;
+mod port;
+mod storage;
+mod xhci;
+
+pub use xhci::KIND;
