@@ -6,6 +6,7 @@ pub mod date;
 pub mod debug;
 pub mod device;
 pub mod device_quota;
+pub mod device_report;
 pub mod display;
 pub mod input;
 pub mod irq;
@@ -35,6 +36,7 @@ pub const ROWS: &[Rows] = &[
     threads::ROWS,
     irq::ROWS,
     device::ROWS,
+    device_report::ROWS,
     device_quota::ROWS,
     display::ROWS,
     input::ROWS,

@@ -1,4 +1,4 @@
-//! `storage status` and `storage format`.
+//! `storage status`, `storage format` and `install`.
 
 use super::disk::disk_of;
 use crate::base::disk::SECTOR_BYTES;
@@ -9,17 +9,30 @@ use crate::storage::layout::gpt::GptError;
 use crate::storage::layout::{Content, DiskState, Wish};
 use crate::subsystem::*;
 
-pub const ROWS: Rows = &[command(
-    Group::Storage,
-    "storage",
-    "manage disks, volumes and logs",
-    "A formatted disk has three partitions: a FAT partition that other systems can read and write, a log partition, and a pool for volumes.",
-    actions! {
-        "status" [] "show the disks and the pool", LOOK, look(status);
-        "format" [required("DISK", Word::Text), optional("CODE", Word::Text)]
-            "format a disk; show what would be lost without CODE", DISK_WRITE, change(format);
-    },
-)];
+pub const ROWS: Rows = &[
+    command(
+        Group::Storage,
+        "storage",
+        "manage disks, volumes and logs",
+        "A formatted disk has three partitions: a FAT partition that other systems can read and write, a log partition, and a pool for volumes.",
+        actions! {
+            "status" [] "show the disks and the pool", LOOK, look(status);
+            "format" [required("DISK", Word::Text), optional("CODE", Word::Text)]
+                "format a disk; show what would be lost without CODE", DISK_WRITE, change(format);
+        },
+    ),
+    command(
+        Group::Storage,
+        "install",
+        "install RayOS from the boot stick on a disk",
+        "Copies the boot loader, the kernel and rayos.cfg, and formats the rest of the disk. Without CODE it only shows what would be lost.",
+        &[only(
+            &[required("DISK", Word::Text), optional("CODE", Word::Text)],
+            DISK_WRITE,
+            change(install),
+        )],
+    ),
+];
 
 fn status(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
     let columns = &["disk", "size_bytes", "state", "note"];
@@ -61,11 +74,17 @@ fn note(state: &DiskState, row: impl FnOnce(Value<'_>)) {
 
 fn format(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
     let disk = disk_of(call, around)?;
-    let code = match call.text(1) {
-        None => None,
-        Some(word) => Some(code(word)?),
-    };
-    let wish = Wish::Format { disk, code };
+    let code = call.text(1).map(code).transpose()?;
+    lay_out(Wish::Format { disk, code })
+}
+
+fn install(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
+    let disk = disk_of(call, around)?;
+    let code = call.text(1).map(code).transpose()?;
+    lay_out(Wish::Install { disk, code })
+}
+
+fn lay_out(wish: Wish) -> Result<Then, Failure> {
     Ok(Then::wait(Wish::LIMIT, async move |mut cx| {
         cx.until(|around| around.get::<Storage>().layouts.is_settled())
             .await;

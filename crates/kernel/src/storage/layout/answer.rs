@@ -2,13 +2,15 @@
 
 use super::content::{Content, DiskState, LOOK_SECTORS};
 use super::gpt::BACK_SECTORS;
+use super::install::BootImage;
+use super::job::Job;
 use super::plan::Layout;
 use super::wish::LayoutError;
-use crate::base::disk::DiskFacts;
+use crate::base::disk::{DiskFacts, SECTOR_BYTES};
 use crate::base::report::Report;
 use alloc::boxed::Box;
 
-/// What `storage format` answers.
+/// What `storage format` and `install` answer.
 pub enum Answer {
     /// What would be lost, what would replace it, and the code that starts it.
     Plan {
@@ -16,10 +18,12 @@ pub enum Answer {
         content: Content,
         layout: Layout,
         code: u32,
+        image: Option<Box<BootImage>>,
     },
     Done {
         facts: DiskFacts,
         layout: Layout,
+        image: Option<Box<BootImage>>,
     },
     Failed {
         facts: DiskFacts,
@@ -29,24 +33,28 @@ pub enum Answer {
 
 /// The layout if the disk may be laid out now, else what to answer.
 pub fn judge(
-    disk: usize,
-    facts: &DiskFacts,
+    job: &Job,
     content: Content,
     code: u32,
     given: Option<u32>,
 ) -> Result<Layout, Box<Answer>> {
-    let facts = *facts;
+    let (disk, facts) = (job.disk, job.facts);
     let failed = |error| Box::new(Answer::Failed { facts, error });
-    if !matches!(
-        content,
-        Content::Blank | Content::Unpartitioned { .. } | Content::Ours { .. }
-    ) {
+    if job.image.is_none()
+        && !matches!(
+            content,
+            Content::Blank | Content::Unpartitioned { .. } | Content::Ours { .. }
+        )
+    {
         return Err(failed(LayoutError::Foreign(content)));
     }
     if facts.is_read_only {
         return Err(failed(LayoutError::ReadOnly));
     }
-    let layout = Layout::plan(disk, facts.sectors);
+    let layout = match &job.image {
+        Some(image) => image.plan(disk, facts.sectors),
+        None => Layout::plan(disk, facts.sectors),
+    };
     let layout = layout.map_err(|error| failed(LayoutError::TooSmall(error)))?;
     match given {
         Some(given) if given == code => Ok(layout),
@@ -56,6 +64,7 @@ pub fn judge(
             content,
             layout,
             code,
+            image: job.image.clone(),
         })),
     }
 }
@@ -68,22 +77,35 @@ impl Answer {
                 content,
                 layout,
                 code,
+                image,
             } => {
                 let now = match content {
-                    Content::Unpartitioned { what } => what,
+                    Content::Unpartitioned { what } | Content::Foreign { what } => what,
                     content => DiskState::Known(*content).name(),
                 };
-                report
-                    .fields("")
-                    .text("disk", facts.name)
-                    .text("holds_now", now);
+                let mut fields = report.fields("");
+                fields.text("disk", facts.name).text("holds_now", now);
+                if let Some(image) = image {
+                    fields
+                        .count("size_bytes", facts.sectors * SECTOR_BYTES as u64)
+                        .text("source", image.name)
+                        .text("firmware", image.firmware())
+                        .count("image_bytes", image.region.sectors * SECTOR_BYTES as u64);
+                }
+                let command = image.as_ref().map_or("storage format", |_| "install");
                 layout.report(report);
                 let name = facts.name;
                 report.text("").line(format_args!(
-                    "this erases everything on {name}; to continue, run: storage format {name} {code:08x}"
+                    "this erases everything on {name}; to continue, run: {command} {name} {code:08x}"
                 ));
             }
-            Self::Done { facts, layout } => {
+            Self::Done { facts, image: Some(image), .. } => {
+                report.text("").line(format_args!(
+                    "installed RayOS on {}; remove {} and reboot",
+                    facts.name, image.name
+                ));
+            }
+            Self::Done { facts, layout, .. } => {
                 let name = facts.name;
                 report.text("").line(format_args!("formatted {name}"));
                 layout.report(report);

@@ -4,9 +4,11 @@ use super::answer::Answer;
 use super::content::Behind;
 use super::draft::Drafts;
 use super::gpt::Table;
+use super::install::{BootImage, ImageCopy};
 use super::plan::Layout;
 use crate::base::disk::DiskFacts;
 use crate::subsystem::Reply;
+use alloc::boxed::Box;
 
 pub struct Job {
     pub disk: usize,
@@ -17,6 +19,8 @@ pub struct Job {
     pub behind: Behind,
     /// Of a wish; `None` when the disk is only looked at.
     pub wanted: Option<Wanted>,
+    /// What is installed on the disk.
+    pub image: Option<Box<BootImage>>,
 }
 
 pub struct Wanted {
@@ -37,6 +41,7 @@ pub enum Step {
         layout: Layout,
     },
     FlushWiped(Layout),
+    Copy(ImageCopy, Layout),
     Draft(Drafts, Layout),
     FlushDrafts(Layout),
     WriteTable {
@@ -52,6 +57,27 @@ pub enum Step {
 }
 
 impl Job {
+    /// Only looks at the disk.
+    pub fn new(disk: usize, facts: DiskFacts) -> Self {
+        Self {
+            disk,
+            facts,
+            step: Step::ReadPartition,
+            is_outdated: false,
+            behind: Behind::default(),
+            wanted: None,
+            image: None,
+        }
+    }
+
+    /// The disk that the step's request goes to.
+    pub fn asked_disk(&self) -> usize {
+        match &self.step {
+            Step::Copy(copy, _) => copy.source().unwrap_or(self.disk),
+            _ => self.disk,
+        }
+    }
+
     /// From the start, with what is on the disk now.
     pub fn begin(&mut self) {
         self.step = Step::ReadPartition;

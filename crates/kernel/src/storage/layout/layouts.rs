@@ -4,15 +4,16 @@
 //! disk blank or completely laid out: the old partition tables are erased first, then the
 //! contents of the partitions are written, and the new tables last.
 //!
-//! Invariant: nothing is written to a disk that is neither blank nor laid out by RayOS.
+//! Invariant: only `install` writes to a disk that is neither blank nor laid out by RayOS.
 
 use super::answer::{Answer, judge};
 use super::content::{
-    Behind, Content, DiskState, EDGES_BYTES, Edges, LOOK_SECTORS, PARTITION_AT, bring_front_back,
+    Content, DiskState, EDGES_BYTES, Edges, LOOK_SECTORS, PARTITION_AT, bring_front_back,
     identify_partition, keep_front,
 };
 use super::draft::{Drafts, next_run};
 use super::gpt::{BACK_SECTORS, FRONT_SECTORS, Guid, copy_sectors, emit};
+use super::install::{BootImage, ImageCopy, only_source};
 use super::job::{Job, Step, Wanted};
 use super::plan::Layout;
 use super::wish::{LayoutError, Wish};
@@ -25,12 +26,14 @@ use crate::limits::{DISKS_MAX, IO_REQUESTS_MAX, LAYOUT_BUFFER_BYTES};
 use crate::storage::io::{IoDone, IoError, IoRequest, IoTag, Memory, Owner, Priority, Submit};
 use crate::storage::retry::Retry;
 use crate::subsystem::Reply;
+use alloc::boxed::Box;
 
 /// Makes drafts: whoever lives on a disk knows what it holds when it is fresh.
 pub type MakeDrafts = fn(&Layout, &mut Prng) -> Drafts;
 
 pub struct Layouts {
     disks: [DiskState; DISKS_MAX],
+    images: [Option<Box<BootImage>>; DISKS_MAX],
     /// Here while no disk has it.
     buffer: Option<Buffer>,
     job: Option<Job>,
@@ -50,6 +53,7 @@ impl Layouts {
     pub fn new(seed: u64, make_drafts: MakeDrafts, memory: &mut dyn Memory) -> Self {
         Self {
             disks: [DiskState::Absent; DISKS_MAX],
+            images: Default::default(),
             buffer: memory.take_buffer(LAYOUT_BUFFER_BYTES),
             job: None,
             is_waiting: false,
@@ -87,7 +91,14 @@ impl Layouts {
         wish: Wish,
         io: &dyn Submit,
     ) -> Result<(), &'static str> {
-        let Wish::Format { disk, code } = wish;
+        let (disk, code, image) = match wish {
+            Wish::Format { disk, code } => (disk, code, None),
+            Wish::Install { disk, code } => (
+                disk,
+                code,
+                Some(only_source(&self.images, &self.disks, disk)?),
+            ),
+        };
         let facts = io.facts(disk).ok_or(Self::GONE)?;
         if self.job.is_some() {
             return Err(Self::BUSY);
@@ -95,16 +106,11 @@ impl Layouts {
         if self.buffer.is_none() {
             return Err(Self::NO_MEMORY);
         }
+        let reply = Some(reply);
         self.job = Some(Job {
-            disk,
-            facts,
-            step: Step::ReadPartition,
-            is_outdated: false,
-            behind: Behind::default(),
-            wanted: Some(Wanted {
-                reply: Some(reply),
-                code,
-            }),
+            wanted: Some(Wanted { reply, code }),
+            image,
+            ..Job::new(disk, facts)
         });
         Ok(())
     }
@@ -137,16 +143,7 @@ impl Layouts {
         if self.job.is_none() {
             let looking = |state: &DiskState| *state == DiskState::Looking;
             let disk = self.disks.iter().position(looking);
-            self.job = disk.and_then(|disk| {
-                Some(Job {
-                    disk,
-                    facts: io.facts(disk)?,
-                    step: Step::ReadPartition,
-                    is_outdated: false,
-                    behind: Behind::default(),
-                    wanted: None,
-                })
-            });
+            self.job = disk.and_then(|disk| Some(Job::new(disk, io.facts(disk)?)));
         }
         self.go_on(now, io);
     }
@@ -219,6 +216,7 @@ impl Layouts {
                     }
                     (DiskOperation::Write, first, count)
                 }
+                Step::Copy(copy, _) => copy.request(),
                 Step::Draft(drafts, layout) => {
                     let layout = *layout;
                     match next_run(drafts, self.buffer.as_mut()) {
@@ -235,6 +233,9 @@ impl Layouts {
                     let (first, count) = copy_sectors(sectors, *is_front);
                     if let Some(buffer) = &mut self.buffer {
                         emit(table, sectors, *is_front, buffer.bytes_mut());
+                        if let Some(image) = job.image.as_ref().filter(|_| *is_front) {
+                            image.add_loader(buffer.bytes_mut());
+                        }
                     }
                     (DiskOperation::Write, first, count)
                 }
@@ -262,7 +263,7 @@ impl Layouts {
             _ => self.buffer.take(),
         };
         let request = IoRequest {
-            disk: job.disk,
+            disk: job.asked_disk(),
             tag: IoTag {
                 owner: Owner::Layout,
                 number: 0,
@@ -296,6 +297,8 @@ impl Layouts {
                 Step::ReadFront
             }
             Step::ReadFront => {
+                let find = |it: &Buffer| BootImage::find(job.disk, &job.facts, it.bytes());
+                self.images[job.disk] = self.buffer.as_ref().and_then(find).map(Box::new);
                 // The back is read into the front of the buffer, too.
                 let (sectors, before) = (job.facts.sectors, job.behind.in_partition);
                 let keep = |buffer: &mut Buffer| keep_front(buffer.bytes_mut(), sectors, before);
@@ -315,16 +318,34 @@ impl Layouts {
                 layout,
             },
             Step::Wipe { layout, .. } => Step::FlushWiped(layout),
-            Step::FlushWiped(layout) => {
-                Step::Draft((self.make_drafts)(&layout, &mut self.prng), layout)
-            }
+            Step::FlushWiped(layout) => match &job.image {
+                Some(image) => Step::Copy(ImageCopy::of(image), layout),
+                None => self.draft(layout),
+            },
+            Step::Copy(copy, layout) => match self
+                .buffer
+                .as_mut()
+                .and_then(|it| copy.advance(it.bytes_mut()))
+            {
+                Some(copy) if copy.is_complete() => self.draft(layout),
+                Some(copy) => Step::Copy(copy, layout),
+                None => {
+                    let (facts, error) = (job.facts, LayoutError::CopyDiffers);
+                    self.disks[job.disk] = DiskState::Looking;
+                    return tell(job.wanted, Answer::Failed { facts, error });
+                }
+            },
             Step::Draft(drafts, layout) => Step::Draft(drafts, layout),
             Step::FlushDrafts(layout) => {
-                let prng = &mut self.prng;
+                let id = &mut || Guid::drawn(&mut self.prng);
+                let mut table = layout.table(id);
+                if let Some(image) = &job.image {
+                    image.add_partitions(&mut table, id);
+                }
                 Step::WriteTable {
                     is_front: false,
                     layout,
-                    table: layout.table(&mut || Guid::drawn(prng)),
+                    table,
                 }
             }
             Step::WriteTable {
@@ -348,12 +369,23 @@ impl Layouts {
             Step::FlushTable { layout, .. } => {
                 let facts = job.facts;
                 self.disks[job.disk] = DiskState::Looking;
-                tell(job.wanted, Answer::Done { facts, layout });
+                tell(
+                    job.wanted,
+                    Answer::Done {
+                        facts,
+                        layout,
+                        image: job.image,
+                    },
+                );
                 return;
             }
             settled @ Step::Settle(_) => settled,
         };
         self.job = Some(job);
+    }
+
+    fn draft(&mut self, layout: Layout) -> Step {
+        Step::Draft((self.make_drafts)(&layout, &mut self.prng), layout)
     }
 
     /// Both copies are in the buffer: what do they say, and may it be laid out?
@@ -371,13 +403,15 @@ impl Layouts {
             bytes: &buffer.bytes()[..EDGES_BYTES],
             behind: job.behind,
         };
-        let (content, code) = (edges.content(), edges.code());
+        let (mut content, code) = (edges.content(), edges.code());
+        if let (Content::Foreign { what }, Some(_)) = (&mut content, &self.images[job.disk]) {
+            *what = BootImage::WHAT;
+        }
         let Some(wanted) = &job.wanted else {
             self.end_look(content);
             return;
         };
-        let facts = job.facts;
-        let answer = match judge(job.disk, &facts, content, code, wanted.code) {
+        let answer = match judge(job, content, code, wanted.code) {
             Ok(layout) => {
                 job.step = Step::Settle(layout);
                 self.disks[job.disk] = DiskState::Formatting;
@@ -404,6 +438,7 @@ impl Layouts {
             self.disks[job.disk] = DiskState::Known(content);
             let facts = job.facts;
             let error = match content {
+                _ if job.asked_disk() != job.disk => LayoutError::Source(error),
                 Content::Unfit => LayoutError::Foreign(content),
                 _ => LayoutError::Io(error),
             };

@@ -1,11 +1,12 @@
 //! What is on each disk, and formatting on demand.
 //!
-//! A disk of another system is never written to.
+//! A disk of another system is written to only by `install`, after it was shown.
 
 mod answer;
 mod content;
 mod draft;
 pub mod gpt;
+mod install;
 mod job;
 mod layouts;
 mod plan;

@@ -318,3 +318,72 @@ fn who_goes_away_before_anything_was_written_has_nothing_laid_out() {
     world.settle();
     assert!(world.layouts.state(0).layout().is_some());
 }
+
+impl World {
+    /// With a disk of another system, and so many sticks with a BIOS image of 600 sectors.
+    fn with_sticks(count: usize) -> Self {
+        let mut world = Self::new();
+        world.rig.disks[0][9000] = 1;
+        let mut stick = vec![0; 601 * SECTOR_BYTES];
+        crate::base::prng::Prng::new(1).fill(&mut stick[SECTOR_BYTES..]);
+        stick[450..459].copy_from_slice(&[0x20, 0, 0, 0, 1, 0, 0, 0, 88]);
+        stick[466..476].copy_from_slice(&[0x0c, 0, 0, 0, 89, 0, 0, 0, 0, 2]);
+        world.rig.disks.extend(vec![stick; count]);
+        world.settle();
+        world
+    }
+
+    /// `between` runs after each request.
+    fn install(&mut self, code: Option<u32>, between: fn(&mut Rig)) -> Result<usize, String> {
+        let (reply, answer) = question();
+        self.layouts
+            .start(reply, Wish::Install { disk: 0, code }, &self.rig)?;
+        self.layouts.step(Instant::ZERO, &mut self.rig);
+        while let Some(done) = self.rig.answer() {
+            between(&mut self.rig);
+            self.layouts.on_done(Instant::ZERO, done, &mut self.rig);
+        }
+        self.settle();
+        told(&answer)
+    }
+}
+
+#[test]
+fn an_installed_disk_gets_its_table_only_behind_the_whole_image() {
+    let mut world = World::with_sticks(1);
+    assert_eq!(world.install(None, |_| {}), Ok(3));
+    assert!(world.install(Some(world.code() ^ 1), |_| {}).is_err());
+    assert!(!world.has_written());
+    let check = |rig: &mut Rig| {
+        let is_copied = rig.disks[0][1 << 20..].starts_with(&rig.disks[1][SECTOR_BYTES..]);
+        assert!(is_copied || !gpt::is_protective(&rig.disks[0]));
+    };
+    assert_eq!(world.install(Some(world.code()), check), Ok(1));
+    assert!(gpt::is_protective(&world.rig.disks[0]));
+    assert_eq!(
+        world.layouts.state(0).layout().unwrap().exchange.first,
+        4096
+    );
+}
+
+#[test]
+fn an_installation_needs_one_readable_image_and_a_disk_that_keeps_it() {
+    let fails = |sticks, between, reason| {
+        let mut world = World::with_sticks(sticks);
+        let error = world.install(Some(world.code()), between).unwrap_err();
+        assert!(error.contains(reason), "{error}");
+        assert!(!gpt::is_protective(&world.rig.disks[0]));
+    };
+    fails(0, |_| {}, "no other disk");
+    fails(2, |_| {}, "several disks");
+    fails(
+        1,
+        |rig| rig.bad_sectors.push(300),
+        "cannot read the boot image",
+    );
+    fails(
+        1,
+        |rig| rig.disks[0][1 << 20] ^= 1,
+        "does not return what was written",
+    );
+}

@@ -1,4 +1,4 @@
-//! `storage format` as a request, and why it is refused.
+//! `storage format` and `install` as requests, and why they are refused.
 
 use super::content::Content;
 use super::plan::TooSmall;
@@ -10,6 +10,8 @@ use core::fmt;
 pub enum Wish {
     /// Without a code it only shows what would be lost, and the code.
     Format { disk: usize, code: Option<u32> },
+    /// The same, with a copy of the boot image that is on another disk.
+    Install { disk: usize, code: Option<u32> },
 }
 
 impl Wish {
@@ -26,6 +28,10 @@ pub enum LayoutError {
     TooSmall(TooSmall),
     ReadOnly,
     Io(IoError),
+    /// Of the disk with the boot image.
+    Source(IoError),
+    /// The copy of the boot image reads back wrong.
+    CopyDiffers,
 }
 
 impl fmt::Display for LayoutError {
@@ -45,6 +51,8 @@ impl fmt::Display for LayoutError {
             Self::TooSmall(error) => error.fmt(f),
             Self::ReadOnly => f.write_str("the disk is read-only"),
             Self::Io(error) => error.fmt(f),
+            Self::Source(error) => write!(f, "cannot read the boot image: {error}"),
+            Self::CopyDiffers => f.write_str("the disk does not return what was written; replace it"),
         }
     }
 }

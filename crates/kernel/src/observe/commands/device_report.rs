@@ -1,0 +1,115 @@
+//! `device report`: what works on this machine and what does not, as text.
+//!
+//! It is meant to be published, so it has no serial numbers, network addresses or settings.
+
+use crate::base::report::Report;
+use crate::storage::commands::files::write_whole;
+use crate::storage::files;
+use crate::subsystem::*;
+use alloc::string::String;
+use alloc::vec::Vec;
+use alloc::{format, vec};
+
+pub const ROWS: Rows = &[more(
+    "device",
+    actions! {
+        "report" [] "show which hardware works and which lacks a driver", LOOK, look(show);
+        "report save" [required("FILE", Word::File)] "write that report to a file, to attach it to an issue",
+            DISK_WRITE, change(save);
+    },
+)];
+
+fn show(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
+    let mut text = report.text("");
+    for line in lines(around) {
+        text.line(line.as_str());
+    }
+    Ok(())
+}
+
+fn save(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
+    let path = String::from(call.text(0).unwrap_or_default());
+    let text = lines(around).join("\n") + "\n";
+    Ok(Then::wait(files::LIMIT, async move |mut cx| {
+        write_whole(&mut cx, &path, text.as_bytes()).await?;
+        cx.say(format_args!("wrote the hardware report to {path}"));
+        Ok(())
+    }))
+}
+
+fn lines(around: &Around) -> Vec<String> {
+    let (boot, cpu, view) = (around.boot(), around.cpu(), around.devices());
+    let (mut working, mut missing, mut unused) = (Vec::new(), Vec::new(), Vec::new());
+    for it in &view.devices {
+        let [class, subclass, interface] = it.class;
+        let name = format!(
+            "{} {:04x}:{:04x} class {class:02x}{subclass:02x}{interface:02x} {}",
+            it.address, it.vendor, it.device, it.what
+        );
+        let list = match it.state {
+            "driven" => &mut working,
+            "idle" | "gone" if !it.is_missed => &mut unused,
+            _ => &mut missing,
+        };
+        list.push(row(
+            &name,
+            &[it.driver, it.label, it.interrupts, &it.reason],
+            it.errors,
+        ));
+    }
+    for it in &view.units {
+        let id = it
+            .id
+            .map(|(vendor, product)| format!(" {vendor:04x}:{product:04x}"));
+        let name = format!(
+            "{} port {}{} {}",
+            it.controller,
+            it.port,
+            id.unwrap_or_default(),
+            it.what
+        );
+        let list = if it.state == "driven" {
+            &mut working
+        } else {
+            &mut missing
+        };
+        list.push(row(&name, &[&it.model, it.label, &it.reason], it.errors));
+    }
+    missing.extend(
+        boot.missing
+            .iter()
+            .filter(|it| !view.make_up_for(it.0))
+            .map(|(what, reason)| row(what, &[reason], 0)),
+    );
+    let mut lines = vec![
+        format!("RayOS {} hardware report", env!("CARGO_PKG_VERSION")),
+        format!("boot: {}", boot.path),
+        format!(
+            "processor: {}; cores: {}",
+            cpu.brand.trim(),
+            cpu.cores_present
+        ),
+        format!("clock: {}; timer: {}", cpu.clock_source, cpu.timer),
+    ];
+    for (title, rows) in [
+        ("not working", missing),
+        ("working", working),
+        ("not used", unused),
+    ] {
+        lines.push(format!("{title}: {}", rows.len()));
+        lines.extend(rows);
+    }
+    lines
+}
+
+fn row(name: &str, details: &[&str], errors: u64) -> String {
+    let errors = (errors > 0).then(|| format!("protocol errors: {errors}"));
+    let details = details.iter().copied().chain(errors.as_deref());
+    format!(
+        "  {name}: {}",
+        details
+            .filter(|it| !it.is_empty())
+            .collect::<Vec<_>>()
+            .join(", ")
+    )
+}
