@@ -20,11 +20,11 @@ const ADDRESS: IpAddr = IpAddr::V4(GUEST);
 const UNPLUGGED_WITHIN: Duration = Duration::from_secs(60);
 const NOTICED_WITHIN: Duration = Duration::from_secs(60);
 
-fn qmp(guest: &mut Guest) -> &mut Qmp {
+pub fn qmp(guest: &mut Guest) -> &mut Qmp {
     guest.session.machine().expect("a machine").qmp()
 }
 
-fn soon() -> Deadline {
+pub fn soon() -> Deadline {
     Deadline::after(UNPLUGGED_WITHIN)
 }
 
@@ -140,12 +140,14 @@ fn a_cable_that_is_pulled_is_noticed_and_so_is_its_return() {
     guest.is_well().unwrap();
 }
 
-/// The bus address of the driven device with this driver.
-fn address_of(guest: &mut Guest, driver: &str) -> anyhow::Result<String> {
+/// The bus address of the device that has this value in that column.
+pub fn address_of(guest: &mut Guest, column: &str, value: &str) -> anyhow::Result<String> {
     let report = guest.ask("device list")?;
-    let drivers = report.column("devices", "driver")?;
-    let row = drivers.iter().position(|name| **name == driver);
-    let row = row.with_context(|| format!("nothing is driven by {driver}"))?;
+    let row = report
+        .column("devices", column)?
+        .iter()
+        .position(|it| **it == value);
+    let row = row.with_context(|| format!("no device has the {column} {value}"))?;
     let addresses = report.column("devices", "address")?;
     Ok(addresses[row].as_str().unwrap_or_default().to_string())
 }
@@ -160,7 +162,7 @@ fn a_card_that_is_reset_or_unplugged_again_and_again_costs_no_memory() {
     let device = lab.network_device();
     let mut guest = Guest::boot(&lab.shape_with(device.clone())).unwrap();
     guest.expect_reachable(&lab, ADDRESS).unwrap();
-    let card = address_of(&mut guest, "virtio-net").unwrap();
+    let card = address_of(&mut guest, "name", "eth0").unwrap();
     let mut stream = host::connect(&lab, ADDRESS, 7).unwrap();
     let mut free = None;
     let rounds = if form::is_long() { 20 } else { 3 };
@@ -216,7 +218,7 @@ fn resets(guest: &mut Guest) -> anyhow::Result<()> {
     let driver = drivers.iter().find(is_virtio);
     let driver = driver.and_then(|driver| driver.as_str());
     let driver = driver.context("no virtio device is driven")?.to_string();
-    let address = address_of(guest, &driver)?;
+    let address = address_of(guest, "driver", &driver)?;
     guest.ask(&format!("device reset {address}"))?;
     poll::until("the device that was reset", NOTICED_WITHIN, || {
         let report = guest.ask("device list")?;

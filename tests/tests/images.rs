@@ -74,12 +74,8 @@ fn serves_both_shells(shape: &Shape) -> anyhow::Result<()> {
         "not every core is online: {}",
         status.output
     );
-    // It was booted from one that the kernel has no driver for.
-    ensure!(
-        status.output.contains("  no driver; "),
-        "the boot disk is not missing: {}",
-        status.output
-    );
+    let disks = session.run("disk list")?.output;
+    ensure!(disks.contains("disk0"), "the boot disk is missing: {disks}");
 
     let machine = session.machine().context("the session has no machine")?;
     screen::wait_for_text(

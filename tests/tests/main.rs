@@ -15,6 +15,7 @@ mod files;
 mod flash;
 mod guests;
 mod guide;
+mod hardware;
 mod hostile;
 mod hotplug;
 mod http;

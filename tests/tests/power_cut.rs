@@ -4,7 +4,6 @@
 //! acknowledged, and of the one command that was running all or nothing.
 
 use std::fs;
-use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
@@ -16,6 +15,7 @@ use rayos_tests::form;
 use rayos_tests::lab::guest::Guest;
 use rayos_tests::poll;
 use xtask::qemu::devices::{Device, Role};
+use xtask::qemu::model::Model;
 use xtask::qemu::{Boot, Display, Shape};
 use xtask::session::Failure;
 use xtask::workspace::Scratch;
@@ -29,13 +29,15 @@ const LANES: u64 = 2;
 /// Of both lanes together: 200 in the short form.
 const CUTS_A_LANE: u64 = 100;
 const CUTS_A_LANE_LONG: u64 = 2000;
+/// Only in the long form; with `RAYOS_DISK` such a disk gets all of the above.
+const CUTS_OTHER_DISKS: u64 = 10;
 
-fn boot(image: &Path) -> anyhow::Result<Guest> {
+fn boot(disk: &Device) -> anyhow::Result<Guest> {
     let shape = Shape::new(Boot::Pvh)
         .cores(1)
         .memory_mib(128)
         .display(Display::Absent)
-        .virtio(Device::new("disk0", Role::Disk(image.to_path_buf())));
+        .virtio(disk.clone());
     Guest::boot_plain(&shape)
 }
 
@@ -48,11 +50,9 @@ fn is_ready(guest: &mut Guest) -> anyhow::Result<()> {
     })
 }
 
-/// A disk that was laid out, with a volume for objects.
-fn fresh_disk(scratch: &Scratch) -> anyhow::Result<PathBuf> {
-    let path = scratch.path().join("disk.img");
-    fs::File::create(&path)?.set_len(MEBIBYTES << 20)?;
-    let mut guest = boot(&path)?;
+/// Lays a disk out, with a volume for objects.
+fn prepare(disk: &Device) -> anyhow::Result<()> {
+    let mut guest = boot(disk)?;
     let command = "storage format disk0";
     let code = poll::until("a disk that was looked at", WITHIN, || {
         let (_, said) = guest.attempt(command)?;
@@ -62,7 +62,7 @@ fn fresh_disk(scratch: &Scratch) -> anyhow::Result<PathBuf> {
     guest.ask(&format!("{command} {code}"))?;
     is_ready(&mut guest)?;
     guest.ask(&format!("storage create {VOLUME} object 4M"))?;
-    Ok(path)
+    Ok(())
 }
 
 /// Runs acts until the time is over, and kills the machine; what was acknowledged, and what may be.
@@ -127,15 +127,21 @@ fn is_sound(guest: &mut Guest) -> anyhow::Result<()> {
     guest.is_well()
 }
 
-fn lane(seed: u64, cuts: u64) -> anyhow::Result<()> {
+fn lane(seed: u64, cuts: u64, model: Option<Model>) -> anyhow::Result<()> {
     let scratch = Scratch::new()?;
-    let image = fresh_disk(&scratch)?;
+    let image = scratch.path().join("disk.img");
+    fs::File::create(&image)?.set_len(MEBIBYTES << 20)?;
+    let disk = Device {
+        model,
+        ..Device::new("disk0", Role::Disk(image.clone()))
+    };
+    prepare(&disk)?;
     let mut prng = Prng::new(seed);
     let mut state = State::default();
     let (mut running, mut acknowledged) = (None, 0);
     for cut in 0..=cuts {
         let context = || format!("seed {seed}, after {cut} cuts");
-        let mut guest = boot(&image).with_context(context)?;
+        let mut guest = boot(&disk).with_context(context)?;
         is_ready(&mut guest).with_context(context)?;
         settle(&mut guest, &mut state, running.as_ref()).with_context(context)?;
         is_sound(&mut guest).with_context(context)?;
@@ -161,10 +167,20 @@ fn nothing_acknowledged_is_lost_when_the_power_goes_at_any_moment() {
         false => CUTS_A_LANE,
     };
     std::thread::scope(|scope| {
-        let lanes = (1..=LANES).map(|seed| scope.spawn(move || lane(seed, cuts)));
+        let lanes =
+            (1..=LANES).map(|seed| scope.spawn(move || lane(seed, cuts, Model::chosen_disk())));
         let lanes: Vec<_> = lanes.collect();
         for lane in lanes {
             lane.join().unwrap().unwrap();
         }
     });
+}
+
+#[test]
+fn the_same_holds_for_the_disks_of_other_hardware() {
+    for model in form::cases(vec![], || Model::DISKS.into()) {
+        lane(3, CUTS_OTHER_DISKS, Some(model))
+            .context(model.name)
+            .unwrap();
+    }
 }

@@ -12,6 +12,7 @@ use anyhow::{Context, bail};
 
 use crate::deadline::Deadline;
 use crate::process;
+use crate::qemu::model::Model;
 use crate::workspace;
 
 /// Packages that name the newest kernel for virtual machines: Debian's, then Ubuntu's.
@@ -85,6 +86,21 @@ pub const DISK_MODULES: &[&str] = &[
     "virtio_blk",
 ];
 
+/// The drivers of the hardware in `Model`, which only the generic kernel has.
+const HARDWARE_MODULES: &str = "crc64 crc64_rocksoft_generic crc64-rocksoft crct10dif_common crct10dif_generic \
+    crc-t10dif t10-pi nvme-core nvme scsi_common scsi_mod sd_mod libata libahci ahci virtio_scsi \
+    usb-common usbcore xhci-hcd xhci-pci usb-storage e1000 e1000e vmxnet3";
+
+fn has_hardware() -> bool {
+    Model::chosen_disk().or(Model::chosen_card()).is_some()
+}
+
+/// These drivers of virtio devices, and those of the hardware that takes their place.
+pub fn with_hardware(virtio: &[&'static str]) -> Vec<&'static str> {
+    let others = HARDWARE_MODULES.split(' ').filter(|_| has_hardware());
+    virtio.iter().copied().chain(others).collect()
+}
+
 /// Bridges and VLANs.
 pub const SWITCH_MODULES: &[&str] = &["llc", "stp", "bridge", "garp", "mrp", "8021q"];
 
@@ -124,8 +140,10 @@ impl Guest {
     /// With an initramfs that is made for the kernel of this version.
     pub fn with(make: impl FnOnce(&str) -> anyhow::Result<PathBuf>) -> anyhow::Result<Guest> {
         let missing = "the Linux guest is missing; `cargo xtask doctor --install` fetches it";
-        let kernel = kernel().context(missing)?;
-        let version = kernel_version().context(missing)?;
+        let (kernel, version) = match has_hardware() {
+            true => generic_kernel()?,
+            false => kernel().zip(kernel_version()).context(missing)?,
+        };
         Ok(Guest {
             initramfs: make(&version)?,
             version,
@@ -286,15 +304,16 @@ pub fn fetch_kernel() -> anyhow::Result<()> {
 pub fn generic_kernel() -> anyhow::Result<(PathBuf, String)> {
     let place = directory().join("generic");
     let kept = || find(&place, |name| name.starts_with(KERNEL_PREFIX));
-    if kept().is_none() {
-        fetch(
-            GENERIC_PACKAGES,
-            &place,
-            &[GUEST_MODULES, GRAPHICS_MODULES].concat(),
-        )?;
+    let version = || kept().and_then(|kernel| version_of(&kernel));
+    let mut modules = [GUEST_MODULES, GRAPHICS_MODULES, DISK_MODULES].concat();
+    modules.extend(HARDWARE_MODULES.split(' '));
+    if !version().is_some_and(|it| modules.iter().all(|name| module(&it, name).is_file())) {
+        kept().map_or(Ok(()), fs::remove_file)?;
+        fetch(GENERIC_PACKAGES, &place, &modules)?;
     }
-    let version = kept().and_then(|kernel| version_of(&kernel));
-    kept().zip(version).context("the generic kernel is missing")
+    kept()
+        .zip(version())
+        .context("the generic kernel is missing")
 }
 
 fn fetch(packages: &[&str], place: &Path, modules: &[&str]) -> anyhow::Result<()> {

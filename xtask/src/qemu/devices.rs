@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use serde_json::{Map, Value};
 
+use super::model::Model;
 use super::shape::{Arguments, Platform, with_file};
 
 /// The hardware address of the usual network device: QEMU's prefix, "RO", and a number.
@@ -39,12 +40,13 @@ pub enum Role {
     Entropy,
 }
 
-/// One virtio device.
+/// One virtio device, or the hardware in its place.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Device {
     /// QEMU's `id`, by which it is unplugged: `net0`.
     pub name: String,
     pub role: Role,
+    pub model: Option<Model>,
     /// Further properties, feature bits among them: `mrg_rxbuf=off`.
     pub properties: Vec<String>,
 }
@@ -53,6 +55,7 @@ impl Device {
     pub fn new(name: &str, role: Role) -> Self {
         Device {
             name: name.to_string(),
+            model: Model::chosen_for(&role),
             role,
             properties: Vec::new(),
         }
@@ -67,6 +70,11 @@ impl Device {
                 hardware_address,
             },
         )
+    }
+
+    pub fn model(mut self, model: Model) -> Self {
+        self.model = Some(model);
+        self
     }
 
     /// Sets a property: `.with("mrg_rxbuf=off")`.
@@ -94,7 +102,14 @@ impl Device {
         }
     }
 
+    fn controller(&self) -> Option<&'static str> {
+        self.model?.controller
+    }
+
     fn driver(&self) -> &'static str {
+        if let Some(model) = self.model {
+            return model.device;
+        }
         match self.role {
             Role::Display => "virtio-gpu-pci",
             Role::Network { .. } => "virtio-net-pci",
@@ -117,11 +132,18 @@ impl Device {
                 // Nobody boots from the network, and loading the code for it costs time at every start.
                 ("romfile", String::new()),
             ],
+            Role::Disk(_) if self.model.is_some() => {
+                vec![("drive", backend), ("serial", self.name.clone())]
+            }
             Role::Disk(_) => vec![("drive", backend)],
             Role::Entropy => vec![("rng", backend)],
             Role::Display | Role::Keyboard | Role::Console => Vec::new(),
         };
-        let place = [("id", self.name.clone()), ("bus", self.bus(platform))];
+        let bus = match self.controller() {
+            Some(_) => format!("{}-controller.0", self.name),
+            None => self.bus(platform),
+        };
+        let place = [("id", self.name.clone()), ("bus", bus)];
         let further = self.properties.iter().map(|property| {
             let (key, value) = property.split_once('=').unwrap_or((property, "on"));
             (key.to_string(), value.to_string())
@@ -172,6 +194,13 @@ impl Device {
             let number = number + 1;
             let port = format!("pcie-root-port,id={port},chassis={number},slot={number}");
             arguments.add(["-device", &port]);
+        }
+        if let Some(controller) = self.controller() {
+            let (name, bus) = (&self.name, self.bus(platform));
+            arguments.add([
+                "-device",
+                &format!("{controller},id={name}-controller,bus={bus}"),
+            ]);
         }
         let mut device = self.driver().to_string();
         for (key, value) in self.all_properties(platform) {

@@ -36,6 +36,8 @@ pub enum Payload {
     Kernel(PathBuf),
     /// A whole disk with boot loader, kernel and settings.
     Image(PathBuf),
+    /// What the firmware finds on the disks of the shape.
+    Installed,
 }
 
 impl Payload {
@@ -54,11 +56,11 @@ impl Payload {
 
     /// The arguments that boot it. What the firmware writes lands in `scratch`.
     pub fn arguments(&self, shape: &Shape, scratch: &Path) -> anyhow::Result<Vec<OsString>> {
-        let image = match self {
+        let mut arguments = match self {
             Payload::Kernel(kernel) => return Ok(shape.direct_boot_arguments(kernel)),
-            Payload::Image(image) => image,
+            Payload::Image(image) => shape.image_arguments(image),
+            Payload::Installed => Vec::new(),
         };
-        let mut arguments = shape.image_arguments(image);
         if shape.boot == Boot::Uefi {
             let (code, template) = firmware().ok_or_else(|| {
                 Unusable(

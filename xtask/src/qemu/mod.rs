@@ -5,6 +5,7 @@ pub mod forward;
 pub mod kept_disk;
 mod machine;
 mod media;
+pub mod model;
 mod qmp;
 mod shape;
 pub mod tpm;

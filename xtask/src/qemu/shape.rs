@@ -219,7 +219,7 @@ impl Shape {
         if self.cores == 0 {
             return Some("a machine needs at least one core".into());
         }
-        None
+        super::model::Model::problem()
     }
 
     /// The arguments for processor, memory and board: what a peer in a benchmark shares with the kernel.

@@ -20,10 +20,11 @@ const INIT: &str = r#"#!/bin/busybox sh
 /bin/busybox mount -t sysfs none /sys
 /bin/busybox mount -t devtmpfs none /dev
 for module in MODULES; do /bin/busybox insmod /modules/$module.ko; done
+until disk=$(/bin/busybox ls /dev | /bin/busybox grep -xE '[sv]da|nvme0n1'); do /bin/busybox sleep 1; done
 /bin/busybox stty -echo
 echo 'disk is there'
 while read line; do
-  /usr/bin/fio --name=load --filename=/dev/vda --offset=1M --size=256M --direct=1 --ioengine=libaio --time_based --randrepeat=0 --norandommap --output-format=terse --terse-version=3 $line
+  /usr/bin/fio --name=load --filename=/dev/$disk --offset=1M --size=256M --direct=1 --ioengine=libaio --time_based --randrepeat=0 --norandommap --output-format=terse --terse-version=3 $line
   echo 'load is over'
 done
 "#;
@@ -37,8 +38,9 @@ fn make_initramfs(version: &str) -> anyhow::Result<PathBuf> {
     let root = scratch.path();
     linux::take(root, Path::new(linux::BUSYBOX))?;
     linux::take_with_libraries(root, Path::new(FIO))?;
-    linux::take_modules(root, version, linux::DISK_MODULES)?;
-    let init = INIT.replace("MODULES", &linux::DISK_MODULES.join(" "));
+    let modules = linux::with_hardware(linux::DISK_MODULES);
+    linux::take_modules(root, version, &modules)?;
+    let init = INIT.replace("MODULES", &modules.join(" "));
     linux::write_program(&root.join("init"), &init)?;
     linux::pack(root, "initramfs-disk")
 }

@@ -12,6 +12,7 @@ use super::comparison::{Bench, Comparison, Contender, Sample};
 use super::guest::Guest;
 use super::quantity::{Promise, Unit};
 use crate::qemu::devices::{Device, Role};
+use crate::qemu::model::Model;
 use crate::qemu::{Boot, Shape};
 use crate::workspace;
 use image::Image;
@@ -47,10 +48,11 @@ pub fn bench() -> anyhow::Result<Bench> {
         unit: Unit::PerSecond("requests"),
         promise: FASTER,
     });
+    let device = Model::chosen_disk().map_or("virtio-blk-pci", |it| it.device);
     Ok(Bench {
         name: "disk",
         notes: vec![
-            format!("Each guest has a raw image of its own on this host, written once before, on QEMU's virtio-blk-pci with the same drive; 256 MiB of it from the first mebibyte on are used, for {SECONDS} s a load. The guest that is not measured stands still."),
+            format!("Each guest has a raw image of its own on this host, written once before, on QEMU's {device} with the same drive; 256 MiB of it from the first mebibyte on are used, for {SECONDS} s a load. The guest that is not measured stands still."),
             "RayOS measures itself (`disk bench write`), through the queue that every request to a disk takes; Linux runs fio with direct I/O and libaio on the raw disk, and with fdatasync after each write where they are synced.".to_string(),
         ],
         comparisons: comparisons.collect(),

@@ -28,6 +28,7 @@ for module in MODULES; do /bin/busybox insmod /modules/$module.ko; done
 /bin/busybox ip link set lo up
 /bin/busybox ip addr add $address dev eth0
 /bin/busybox ip link set eth0 up
+while /bin/busybox ip link show eth0 | /bin/busybox grep -q NO-CARRIER; do /bin/busybox usleep 100000; done
 SERVERS
 "#;
 
@@ -79,9 +80,10 @@ pub fn with_servers(
         fs::write(root.join("etc/passwd"), "root:x:0:0::/:/bin/sh\n")?;
         fs::write(root.join("etc/group"), "root:x:0:\n")?;
         fill(root)?;
-        linux::take_modules(root, version, linux::NETWORK_MODULES)?;
+        let modules = linux::with_hardware(linux::NETWORK_MODULES);
+        linux::take_modules(root, version, &modules)?;
         let init = INIT
-            .replace("MODULES", &linux::NETWORK_MODULES.join(" "))
+            .replace("MODULES", &modules.join(" "))
             .replace("SERVERS", commands);
         linux::write_program(&root.join("init"), &init)?;
         linux::pack(root, &format!("initramfs-{name}"))
