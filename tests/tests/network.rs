@@ -142,7 +142,9 @@ fn a_transfer_arrives_whole_over_a_good_wire() {
     let mut guest = Guest::boot(&lab.shape()).unwrap();
     transfers_both_ways(&lab, &mut guest, transfer_bytes(WHOLE_TRANSFER)).unwrap();
     let path = guest.ask("netio").unwrap();
-    assert!(path.number("data path", "tcp_sent_in_place_bytes").unwrap() > 0);
+    let in_place = path.number("data path", "tcp_sent_in_place_bytes").unwrap();
+    // Only virtio cards read the buffers of TCP.
+    assert_eq!(in_place > 0, lab.network_device().model.is_none());
 }
 
 #[test]

@@ -168,6 +168,8 @@ impl Devices {
         for index in (0..self.controllers.len()).rev() {
             let Controller {
                 entry,
+                port,
+                ref host,
                 ref interrupt,
                 ..
             } = self.controllers[index];
@@ -176,6 +178,15 @@ impl Devices {
                 Interrupt::Line(line) => signals.lines & 1 << line != 0,
                 Interrupt::Polled => true,
             };
+            if is_interrupted
+                && !is_look
+                && port.is_some()
+                && matches!(interrupt, Interrupt::Message(..))
+            {
+                // Frames are answered first; the card's slow registers can wait until the tick ends.
+                host.wake();
+                continue;
+            }
             let result = match is_look && !self.is_there(entry) {
                 true => Err(Error::Gone),
                 false => self.run(index, now, is_interrupted || is_look),
@@ -189,12 +200,15 @@ impl Devices {
         let mut has_more = false;
         for index in (0..self.controllers.len()).rev() {
             let Controller { entry, port, .. } = self.controllers[index];
+            let was_up = self.controllers[index].host.is_link_up.get();
             let result = self.run(index, now, false).and_then(|()| {
                 let card = port.and_then(|port| self.cards[port].as_mut());
                 card.map_or(Ok(false), |card| card.rest(now))
             });
-            has_more |=
-                result != Ok(false) || !self.controllers[index].host.keys.borrow().is_empty();
+            let host = &self.controllers[index].host;
+            has_more |= result != Ok(false)
+                || host.is_link_up.get() != was_up
+                || !host.keys.borrow().is_empty();
             if let Err(error) = result {
                 self.on_controller_error(entry, error, now);
             }
