@@ -12,6 +12,7 @@ use anyhow::{Context, bail};
 
 use crate::deadline::Deadline;
 use crate::process;
+use crate::qemu::model::Model;
 use crate::workspace;
 
 /// Packages that name the newest kernel for virtual machines: Debian's, then Ubuntu's.
@@ -89,6 +90,21 @@ pub const DISK_MODULES: &[&str] = &[
 /// Swap in compressed memory.
 pub const ZRAM_MODULES: &[&str] = &["lz4_compress", "lz4", "zsmalloc", "zram"];
 
+/// The drivers of the hardware in `Model`, which only the generic kernel has.
+const HARDWARE_MODULES: &str = "crc64 crc64_rocksoft_generic crc64-rocksoft crct10dif_common crct10dif_generic \
+    crc-t10dif t10-pi nvme-core nvme scsi_common scsi_mod sd_mod libata libahci ahci virtio_scsi \
+    usb-common usbcore xhci-hcd xhci-pci usb-storage e1000 e1000e vmxnet3";
+
+fn has_hardware() -> bool {
+    Model::chosen_disk().or(Model::chosen_card()).is_some()
+}
+
+/// These drivers of virtio devices, and those of the hardware that takes their place.
+pub fn with_hardware(virtio: &[&'static str]) -> Vec<&'static str> {
+    let others = HARDWARE_MODULES.split(' ').filter(|_| has_hardware());
+    virtio.iter().copied().chain(others).collect()
+}
+
 /// Bridges and VLANs.
 pub const SWITCH_MODULES: &[&str] = &["llc", "stp", "bridge", "garp", "mrp", "8021q"];
 
@@ -128,8 +144,10 @@ impl Guest {
     /// With an initramfs that is made for the kernel of this version.
     pub fn with(make: impl FnOnce(&str) -> anyhow::Result<PathBuf>) -> anyhow::Result<Guest> {
         let missing = "the Linux guest is missing; `cargo xtask doctor --install` fetches it";
-        let kernel = kernel().context(missing)?;
-        let version = kernel_version().context(missing)?;
+        let (kernel, version) = match has_hardware() {
+            true => generic_kernel()?,
+            false => kernel().zip(kernel_version()).context(missing)?,
+        };
         Ok(Guest {
             initramfs: make(&version)?,
             version,
@@ -288,11 +306,9 @@ pub fn fetch_kernel() -> anyhow::Result<()> {
 
 /// The distribution's kernel for all hardware and its version; it is fetched at its first use.
 pub fn generic_kernel() -> anyhow::Result<(PathBuf, String)> {
-    other_kernel(
-        "generic",
-        GENERIC_PACKAGES,
-        &[GUEST_MODULES, GRAPHICS_MODULES].concat(),
-    )
+    let mut modules = [GUEST_MODULES, GRAPHICS_MODULES, DISK_MODULES].concat();
+    modules.extend(HARDWARE_MODULES.split(' '));
+    other_kernel("generic", GENERIC_PACKAGES, &modules)
 }
 
 /// The same for its kernel with PREEMPT_RT.
@@ -312,12 +328,13 @@ fn other_kernel(
 ) -> anyhow::Result<(PathBuf, String)> {
     let place = directory().join(name);
     let kept = || find(&place, |name| name.starts_with(KERNEL_PREFIX));
-    if kept().is_none() {
+    let version = || kept().and_then(|kernel| version_of(&kernel));
+    if !version().is_some_and(|it| modules.iter().all(|name| module(&it, name).is_file())) {
+        kept().map_or(Ok(()), fs::remove_file)?;
         fetch(packages, &place, modules)?;
     }
-    let version = kept().and_then(|kernel| version_of(&kernel));
     kept()
-        .zip(version)
+        .zip(version())
         .with_context(|| format!("the {name} kernel is missing"))
 }
 

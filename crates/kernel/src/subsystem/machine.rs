@@ -126,6 +126,11 @@ pub trait Machine: Any {
     /// Runs real-time tasks; `None` where the cores are simulated.
     fn real_time(&self) -> Option<&'static dyn RealTimeCores> {
         None
+}
+
+    /// Was the power button pressed since the last call?
+    fn take_power_button(&mut self) -> bool {
+        false
     }
     /// Restarts the machine or switches it off; on metal it does not return.
     fn power(&mut self, action: PowerAction);
