@@ -35,6 +35,7 @@ mod screen;
 mod secrets;
 mod selftest;
 mod serial;
+mod shards;
 mod store;
 mod tables;
 mod tenants;

@@ -20,6 +20,7 @@ pub mod schedulers;
 mod screen;
 pub mod segment;
 mod tpm;
+pub mod transactions;
 mod wire;
 mod workers;
 mod world;

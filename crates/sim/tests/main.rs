@@ -28,6 +28,7 @@ mod replicas;
 mod scenarios;
 mod schedule;
 mod schedulers;
+mod shards;
 mod storage_waits;
 mod store;
 mod tcp_peer;

@@ -178,6 +178,15 @@ impl Cluster {
             .with_context(|| format!("node {number} is off"))
     }
 
+    /// Sets the date that a node's real-time clock shows when it next starts.
+    pub fn set_clock(&mut self, number: u8, date: &str) -> anyhow::Result<()> {
+        self.node(number)?
+            .shape
+            .devices
+            .extend(["-rtc".into(), format!("base={date}")]);
+        Ok(())
+    }
+
     /// Runs a line in the shell of a node.
     pub fn run(&mut self, number: u8, line: &str) -> anyhow::Result<Answer> {
         let session = self.session(number)?;

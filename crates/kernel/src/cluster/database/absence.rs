@@ -19,6 +19,16 @@ impl Database {
         if leader.is_none() || peers.is_empty() {
             return Ok(());
         }
+        if let Some(shard) = running
+            .sharding
+            .shards
+            .as_ref()
+            .and_then(|it| it.needs_this_node())
+        {
+            return Err(Failure::new(format_args!(
+                "shard {shard} would lose its majority; add force to do it anyway"
+            )));
+        }
         let is_there = |member: Member| {
             let mut others = peers.iter().filter(|peer| peer.member == member);
             member != me && (leader == Some(member.node) || others.any(|peer| answers(peer, at)))

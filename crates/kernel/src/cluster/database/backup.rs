@@ -69,7 +69,9 @@ impl Backup {
 impl Replica {
     /// Does somebody wait for a snapshot? One that is new enough is given out.
     pub fn wants_backup(&mut self) -> bool {
-        self.backup.take_if(|backup| backup.bell.is_abandoned());
+        // A split that begins before the snapshot would take keys out of it.
+        self.backup
+            .take_if(|it| it.bell.is_abandoned() || it.is_waiting() && self.state.is_split());
         let Some(backup) = self.backup.as_mut().filter(|it| it.is_waiting()) else {
             return false;
         };
@@ -89,6 +91,7 @@ impl Replica {
 impl Database {
     /// Keeps the data as it is now, for one reader at a time.
     fn begin_backup(&mut self, bell: Reply<()>) -> Result<(), Failure> {
+        self.check_unsplit()?;
         let replica = &mut self.running_mut()?.replica;
         if let Some(trouble) = &replica.trouble {
             return Err(Failure::new(format_args!("{trouble}")));
@@ -122,6 +125,7 @@ impl Database {
 
     /// Keys of all databases, as far as this node knows.
     fn keys(&self) -> Result<usize, Failure> {
+        self.check_unsplit()?;
         let state = &self.running()?.replica.state;
         Ok((0..)
             .map_while(|it| state.database(it))

@@ -11,7 +11,7 @@ use alloc::vec::Vec;
 
 const KEY: Argument = required("KEY", Word::Text);
 /// Longer than a disk is looked at, and than the node itself waits for a leader.
-const PATIENCE: Duration = Duration::from_secs(16);
+pub const PATIENCE: Duration = Duration::from_secs(16);
 
 pub const ROWS: Rows = &[command(
     Group::Cluster,
@@ -68,14 +68,19 @@ fn word<'a>(call: &Call<'a>, index: usize) -> &'a [u8] {
 
 /// Asks as a Redis client does, and shows the reply.
 fn run(words: &[&[u8]]) -> Result<Then, Failure> {
-    if words.iter().any(|word| SCHEDULE.contains(word)) {
-        return Err("that key belongs to the scheduler; see help schedule".into());
-    }
-    let request = request(words);
+    let request = checked_request(words)?;
     Ok(Then::wait(PATIENCE, async move |mut cx| {
         let reply = ask(&mut cx, request).await?;
         show(&reply, &mut |line| cx.say(format_args!("{line}")))
     }))
+}
+
+/// A command with words that a person has typed.
+pub fn checked_request(words: &[&[u8]]) -> Result<Vec<u8>, Failure> {
+    if words.iter().any(|word| SCHEDULE.contains(word)) {
+        return Err("that key belongs to the scheduler; see help schedule".into());
+    }
+    Ok(request(words))
 }
 
 /// A command as Redis clients send it.
@@ -121,4 +126,4 @@ fn show(reply: &[u8], say: &mut dyn FnMut(&str)) -> Result<(), Failure> {
     Ok(())
 }
 
-const NO_KEY: &str = "there is no such key";
+pub const NO_KEY: &str = "there is no such key";

@@ -30,6 +30,8 @@ pub enum Message<'a> {
     },
     /// What the leader knows of the members.
     Overview(&'a [u8]),
+    /// A bundle of messages about shards.
+    Shards(&'a [u8]),
 }
 
 /// Who is there, so that an empty disk can be given a place in the cluster.
@@ -57,6 +59,7 @@ impl<'a> Message<'a> {
             Self::Order { number, order } => order.emit(out.u8(5).u64(*number)),
             Self::Outcome { number, refusal } => out.u8(6).u64(*number).bytes(refusal),
             Self::Overview(peers) => out.u8(7).bytes(peers),
+            Self::Shards(bundle) => out.u8(8).bytes(bundle),
         };
     }
 
@@ -85,6 +88,7 @@ impl<'a> Message<'a> {
                 refusal: reader.rest(),
             },
             7 => Self::Overview(reader.rest()),
+            8 => Self::Shards(reader.rest()),
             _ => return Err(Unreadable::Malformed),
         };
         reader.end()?;

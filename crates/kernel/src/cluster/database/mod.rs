@@ -11,6 +11,7 @@ mod absence;
 mod backup;
 mod commands;
 mod credential;
+mod dtxn;
 mod founding;
 mod joining;
 mod kv;
@@ -22,15 +23,20 @@ mod reads;
 mod replica;
 mod running;
 mod server;
+mod shard_commands;
+mod sharding;
+pub mod shards;
 mod tracks;
 mod turn;
 mod watch;
 mod writes;
 
 pub use kv::{ask, request};
+pub use message::Label;
+pub use replica::Replica;
 pub use turn::ENTRY;
 
-use super::raft::{Recovery, RoleView, Unreadable};
+use super::raft::{RoleView, Unreadable};
 use super::store::clients::Clients;
 use super::store::session::Node;
 use super::store::state::State;
@@ -46,11 +52,13 @@ use crate::storage::log::Lsn;
 use crate::subsystem::{Failure, Reply};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
+use core::net::SocketAddr;
 use credential::Credential;
 use joining::Check;
 use orders::{Order, Outcome};
 use running::Running;
 use server::Server;
+use shards::Recovered;
 
 limits! {
     /// Boots of nodes whose entries are known by their labels. The one that was silent longest makes room.
@@ -75,6 +83,8 @@ pub struct Database {
     server: Server,
     ports: ServicePorts,
     is_listening: bool,
+    /// When this node's address is looked up again.
+    address_due: Instant,
     is_leaving: bool,
     prng: Prng,
 }
@@ -120,14 +130,26 @@ impl Database {
 
     /// Why it cannot be used, though there should be some.
     pub fn problem(&self) -> Option<&'static str> {
-        let replica = &self.running().ok()?.replica;
+        let Running {
+            replica, sharding, ..
+        } = self.running().ok()?;
         if replica.raft.view().role == RoleView::Removed {
             return Some("this node was removed from the cluster; see raft status");
         }
         let is_stuck = !replica.raft.is_empty() && replica.raft.leader_node().is_none();
         match replica.trouble {
             Some(_) => Some("it differs from the other nodes'; see raft status"),
-            None => is_stuck.then_some("too few nodes can reach each other; see cluster peers"),
+            None => is_stuck
+                .then_some("too few nodes can reach each other; see cluster peers")
+                .or_else(|| sharding.shards.as_ref()?.problem()),
+        }
+    }
+
+    /// For what needs all data on this node.
+    fn check_unsplit(&self) -> Result<(), Failure> {
+        match self.running()?.replica.state.is_split() {
+            true => Err("not possible while the store is split; see shard resize".into()),
+            false => Ok(()),
         }
     }
 
@@ -159,7 +181,7 @@ impl Stage {
 
 enum Stage {
     /// No disk is in use, or its log is being read.
-    Reading(Recovery),
+    Reading(Recovered),
     Running(Box<Running>),
     /// Its log means nothing to this kernel, which therefore leaves it as it is.
     Unreadable(Unreadable),
@@ -170,6 +192,8 @@ struct Facts {
     now: Instant,
     now_ms: u64,
     number: u8,
+    /// Of the store in the cluster's network.
+    address: Option<SocketAddr>,
     /// It belongs to no cluster, and is the only one that has the data.
     is_alone: bool,
     founders: Option<u8>,

@@ -1,7 +1,7 @@
 //! This node's copy of the data, and its part in the agreement on it.
 
 use super::backup::Backup;
-use super::credential::Credential;
+
 use super::message::Label;
 use super::origins::Origins;
 use crate::base::time::Instant;
@@ -9,9 +9,9 @@ use crate::cluster::raft::{
     Committed, Content, Raft, Snapshot, SnapshotDraft, SnapshotReader, Unreadable,
 };
 use crate::cluster::store::clients::Clients;
-use crate::cluster::store::entry::BadEntry;
+use crate::cluster::store::entry::{self, BadEntry};
+use crate::cluster::store::sharding::Answer;
 use crate::cluster::store::state::{Executed, Restore, RestoreError, State};
-use crate::storage::log::Log;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::fmt;
@@ -23,6 +23,8 @@ pub struct Replica {
     pub raft: Raft,
     pub state: State,
     origins: Origins,
+    /// To operations that this node has executed as the leader.
+    pub answers: Vec<(Label, Answer)>,
     /// A snapshot that is being written.
     draft: Option<SnapshotDraft>,
     /// A snapshot that goes into a file, too.
@@ -52,9 +54,14 @@ impl Replica {
             state: State::default(),
             origins: Origins::default(),
             draft: None,
+            answers: Vec::new(),
             backup: None,
             trouble: None,
         }
+    }
+
+    pub fn is_leader(&self) -> bool {
+        self.raft.leader_node() == Some(self.raft.me().node)
     }
 
     /// Executes the next thing that was agreed on. `replies` finds the buffer of the client that waits for it.
@@ -81,7 +88,20 @@ impl Replica {
         replies: impl FnOnce(&Label) -> Option<&'a mut Vec<u8>>,
     ) -> Result<Step, Trouble> {
         let (label, entry) = Label::split(data).map_err(Trouble::Label)?;
-        if !self.origins.enter(&label) {
+        let is_new = self.origins.enter(&label);
+        if entry::is_operation(entry) {
+            let is_leader = self.is_leader();
+            let answer = match is_new {
+                true => self
+                    .state
+                    .operate(entry, clients, is_leader)
+                    .map_err(Trouble::Entry)?,
+                false => Answer::Repeated,
+            };
+            self.answers.extend(is_leader.then_some((label, answer)));
+            return Ok(Step::Nothing);
+        }
+        if !is_new {
             return Ok(Step::Nothing);
         }
         let executed = self.state.apply(entry, clients, replies(&label));
@@ -104,23 +124,13 @@ impl Replica {
         Ok(Step::Nothing)
     }
 
-    /// Writes a snapshot when the log is half full, and gives up what it replaces.
-    pub fn mind_log(&mut self, now: Instant, log: &mut Log, credential: &mut Option<Credential>) {
-        let view = log.view();
-        let is_half_full = view.used_sectors > view.area_sectors / 2;
-        let is_due = self.wants_backup() || self.raft.wants_snapshot() || is_half_full;
+    /// Writes a snapshot when one is due, or when the log on the disk needs room.
+    pub fn mind_snapshot(&mut self, now: Instant, needs_room: bool) {
+        let is_due = self.wants_backup() || self.raft.wants_snapshot() || needs_room;
         if self.draft.is_none() && is_due {
             self.begin_snapshot(now);
         }
         self.write_snapshot();
-        let mut needed = self.raft.needed_from();
-        if let Some(credential) = credential {
-            needed = credential.keep(log, needed);
-        }
-        if let Some(needed) = needed {
-            // An error shows in the log's own state.
-            let _ = log.checkpoint(needed);
-        }
     }
 
     fn begin_snapshot(&mut self, now: Instant) {
@@ -163,8 +173,7 @@ impl Replica {
     }
 
     pub fn next_deadline(&self, now: Instant) -> Option<Instant> {
-        let is_alone = self.raft.leader_node() == Some(self.raft.me().node)
-            && self.raft.peers().next().is_none();
+        let is_alone = self.is_leader() && self.raft.peers().next().is_none();
         let is_wanted = self.backup.as_ref().is_some_and(Backup::is_waiting);
         match self.is_writing() || is_wanted {
             true => Some(now),

@@ -11,6 +11,8 @@ use super::overview::Overview;
 use super::reads::Reads;
 use super::replica::{Replica, Step};
 use super::server::{Server, Serving};
+use super::sharding::Sharding;
+use super::shards::{Recovered, Setup, SharedLog};
 use super::tracks::Tracks;
 use super::watch::Watches;
 use super::writes::{Lead, NOBODY, Writes};
@@ -22,7 +24,7 @@ use crate::base::span::Spans;
 use crate::base::time::{Duration, Instant};
 use crate::cluster::Cluster;
 use crate::cluster::raft::{
-    Member, NodeId, PeerView, Position, Raft, ReadTicket, Recovery, Settings, Start, Unreadable,
+    Member, NodeId, PeerView, Position, Raft, ReadTicket, Settings, Start, Unreadable,
 };
 use crate::cluster::store::clients::Clients;
 use crate::cluster::store::entry::{self, Stamp};
@@ -50,6 +52,7 @@ pub struct Running {
     pub watches: Watches,
     pub orders: Orders,
     pub tracks: Tracks,
+    pub sharding: Sharding,
     reads: Reads,
     /// What the leader has told of the members.
     overview: Option<Overview>,
@@ -66,7 +69,7 @@ impl Running {
     /// The log was read to its end.
     pub fn new(
         facts: &Facts,
-        recovery: Recovery,
+        mut recovered: Recovered,
         log: &Log,
         mut prng: Prng,
     ) -> Result<Self, Unreadable> {
@@ -84,8 +87,19 @@ impl Running {
             node,
             identity: prng.next_u64(),
         };
+        let raft = Raft::new(recovered.take_first(), start, facts.now, log.durable())?;
+        let setup = Setup {
+            me: raft.me(),
+            seed: boot.identity,
+            settings,
+            quota,
+            buffer_bytes: facts.memory_bytes as usize / 32,
+            calm: Duration::from_secs(5),
+            absence: Duration::from_secs(60),
+        };
         Ok(Self {
-            replica: Replica::new(Raft::new(recovery, start, facts.now, log.durable())?),
+            replica: Replica::new(raft),
+            sharding: Sharding::new(setup, recovered),
             founding: Founding::new(facts.founders, facts.is_alone, quota),
             writes: Writes::new(boot),
             watches: Watches::default(),
@@ -119,6 +133,7 @@ impl Running {
                 clients,
                 reads: &mut self.reads,
                 writes: &mut self.writes,
+                sharding: &mut self.sharding,
                 spans,
             };
             server.step(streams, &mut serving);
@@ -126,6 +141,12 @@ impl Running {
             self.replica.raft.step(facts.now, log.durable());
             self.apply(facts, (server, clients), spans);
             self.answer_reads(facts, (server, clients), spans);
+            self.sharding.step(
+                (facts, log.durable()),
+                &mut self.replica,
+                (server, clients),
+                spans,
+            );
             let (raft, writes) = (&self.replica.raft, &self.writes);
             let waits = |number| writes.is_waiting(number);
             self.tracks.step(facts.now, raft, waits, spans);
@@ -142,8 +163,9 @@ impl Running {
         (log, credential): (&mut Log, &mut Option<Credential>),
         cluster: &mut Cluster,
     ) {
+        self.persist(facts.now, log, credential);
+        self.sharding.send(cluster);
         let raft = &mut self.replica.raft;
-        raft.persist(&mut |record| log.append(record).ok());
         let mut bytes = Vec::new();
         while let Some((to, message)) = raft.next_message() {
             message.emit(&mut bytes);
@@ -162,12 +184,39 @@ impl Running {
                 introduce(introduction, node, cluster);
             }
         }
-        self.replica.mind_log(facts.now, log, credential);
+    }
+
+    /// Writes records, and a snapshot when the log is half full. Gives up what that replaces.
+    fn persist(&mut self, now: Instant, log: &mut Log, credential: &mut Option<Credential>) {
+        let (view, durable, replica) = (log.view(), log.durable(), &mut self.replica);
+        let append = &mut |record: &[u8]| log.append(record).ok();
+        let mut needed = if let Some(shards) = &mut self.sharding.shards {
+            let used_percent = 100 * view.used_sectors / view.area_sectors;
+            Some(shards.persist(
+                now,
+                replica,
+                &mut SharedLog {
+                    append,
+                    durable,
+                    used_percent,
+                },
+            ))
+        } else {
+            replica.raft.persist(append);
+            replica.mind_snapshot(now, view.used_sectors > view.area_sectors / 2);
+            replica.raft.needed_from()
+        };
+        if let Some(credential) = credential {
+            needed = credential.keep(log, needed);
+        }
+        if let Some(needed) = needed {
+            // An error shows in the log's own state.
+            let _ = log.checkpoint(needed);
+        }
     }
 
     pub fn is_leader(&self) -> bool {
-        let raft = &self.replica.raft;
-        raft.leader_node() == Some(raft.me().node)
+        self.replica.is_leader()
     }
 
     pub fn visit_measurements(&self, visit: &mut Visit<'_>) {
@@ -216,6 +265,9 @@ impl Running {
             hand_out(&[], visit, &[("raft_leader", help, Level(leader))]);
         }
         raft.view().counters.visit(&[], visit);
+        if let Some(shards) = &self.sharding.shards {
+            shards.view().counters.visit(&[], visit);
+        }
     }
 
     /// Is nothing under way that a power cut would take?
@@ -241,6 +293,10 @@ impl Running {
             Some(self.founding.next_deadline()),
             self.writes.next_deadline(has_leader),
             self.orders.next_deadline(),
+            self.sharding
+                .shards
+                .as_ref()
+                .map(|it| it.next_deadline(now)),
             self.reads.next_deadline(has_leader),
         ];
         deadlines.into_iter().flatten().min()
@@ -345,12 +401,7 @@ impl Running {
                     session.executed(executed, &node, clients);
                 });
             }
-            clients.deliver(&mut |client, event| {
-                if let Some(session) = server.session(client) {
-                    session.on_event(event);
-                    server.wake(client);
-                }
-            });
+            server.deliver(clients);
         }
     }
 

@@ -4,6 +4,7 @@
 //! Limits: TCP's connections.
 
 use super::reads::Reads;
+use super::sharding::Sharding;
 use super::writes::Writes;
 use crate::base::histogram::Histogram;
 use crate::base::span::{Context, Open, Spans};
@@ -27,6 +28,7 @@ pub struct Serving<'a> {
     pub clients: &'a mut Clients,
     pub reads: &'a mut Reads,
     pub writes: &'a mut Writes,
+    pub sharding: &'a mut Sharding,
     pub spans: &'a mut Spans,
 }
 
@@ -169,6 +171,9 @@ impl Server {
                 deadline.map(|at| self.timers.insert((at, id)));
             }
             if is_over {
+                if let Some(shards) = &mut serving.sharding.shards {
+                    shards.on_client_gone(id);
+                }
                 let now = serving.node.now;
                 self.leave(now, id, streams, (serving.clients, serving.spans));
             }
@@ -208,6 +213,16 @@ impl Server {
         while let Some((id, _)) = self.visitors.first_key_value() {
             self.leave(now, *id, streams, (clients, spans));
         }
+    }
+
+    /// Hands out published messages, and wakes clients that wait for elements.
+    pub fn deliver(&mut self, clients: &mut Clients) {
+        clients.deliver(&mut |client, event| {
+            if let Some(session) = self.session(client) {
+                session.on_event(event);
+                self.wake(client);
+            }
+        });
     }
 
     /// The session whose entry is executed now.
@@ -258,7 +273,10 @@ impl Visitor {
             let taken = self.hear(streams, serving);
             let mut is_refused = false;
             let (now, (command, count)) = (serving.node.now, self.session.under_way());
-            if let Some(need) = self.session.need() {
+            if let Some(request) = self.session.route(serving.node, serving.clients) {
+                self.busy = Some(serving.spans.begin_for(now, command, self.cause));
+                serving.sharding.started().submit(id, request);
+            } else if let Some(need) = self.session.need() {
                 let open = serving.spans.begin_for(now, command, self.cause);
                 serving.spans.set(&open, "commands", count as u64);
                 let refusal = match need {

@@ -4,6 +4,7 @@ use super::credential::Credential;
 use super::joining::Check;
 use super::running::Running;
 use super::server::{REDIS_PORT, Server};
+use super::shards::{self, Recovered};
 use super::{Database, Facts, Stage};
 use crate::base::fixed;
 use crate::base::log::Level;
@@ -12,7 +13,7 @@ use crate::base::metric::Usage;
 use crate::base::prng::Prng;
 use crate::base::time::{Duration, Instant};
 use crate::cluster::Cluster;
-use crate::cluster::raft::{self, Recovery};
+use crate::cluster::raft;
 use crate::cluster::store::{self, clients::Clients};
 use crate::net::network::Network;
 use crate::net::stream::ServicePorts;
@@ -31,8 +32,10 @@ pub const ENTRY: Entry = Entry {
         super::kv::ROWS,
         super::backup::ROWS,
         super::watch::ROWS,
+        super::shard_commands::ROWS,
+        super::dtxn::ROWS,
     ],
-    limits: &[raft::OWN, store::OWN, super::OWN],
+    limits: &[raft::OWN, store::OWN, super::OWN, shards::OWN],
     logs: &[LOG],
     ..Entry::of(|around| Box::new(Database::new(around)))
 };
@@ -58,6 +61,7 @@ impl Database {
                 now_ms: 0,
                 // A machine that stands alone is the first node.
                 number: node.unwrap_or(1),
+                address: None,
                 is_alone: node.is_none(),
                 founders: node.map_or(Some(1), |_| config.cluster.founders),
                 password: config.token.clone(),
@@ -66,7 +70,7 @@ impl Database {
                 replicas: 0,
                 quota: 0,
             },
-            stage: Stage::Reading(Recovery::default()),
+            stage: Stage::Reading(Recovered::default()),
             credential: None,
             checks: fixed::Vec::new(),
             read_through: Lsn(0),
@@ -74,6 +78,7 @@ impl Database {
             server: Server::default(),
             ports: ServicePorts::default(),
             is_listening: false,
+            address_due: Instant::ZERO,
             is_leaving: false,
             prng: Prng::new(seed),
         }
@@ -93,7 +98,7 @@ impl Database {
     /// Takes the next record that the log held. A log that is read anew begins with its first one.
     fn learn(&mut self, lsn: Lsn, record: &[u8]) {
         if lsn <= self.read_through || !matches!(self.stage, Stage::Reading(_)) {
-            self.stage = Stage::Reading(Recovery::default());
+            self.stage = Stage::Reading(Recovered::default());
             self.credential = None;
         }
         self.read_through = lsn;
@@ -119,7 +124,7 @@ impl Database {
             // It may have forgotten a vote, or an entry that it has confirmed: it joins as a new node.
             let text = format_args!("records were lost; this node gets all data anew");
             around.note(Level::Warn, "raft", text);
-            self.stage = Stage::Reading(Recovery::default());
+            self.stage = Stage::Reading(Recovered::default());
             if let Some(credential) = &mut self.credential {
                 credential.on_lost();
             }
@@ -129,7 +134,7 @@ impl Database {
         let Some((recovery, log)) = (match (&mut self.stage, log) {
             (Stage::Reading(recovery), Some(log)) => Some((core::mem::take(recovery), log)),
             (Stage::Running(_), None) => {
-                self.stage = Stage::Reading(Recovery::default());
+                self.stage = Stage::Reading(Recovered::default());
                 None
             }
             _ => None,
@@ -162,6 +167,12 @@ impl Database {
         let now = self.facts.now;
         around.with(|network: &mut Network, around| {
             self.maybe_listen(network, around);
+            if now >= self.address_due {
+                self.address_due = now + Duration::from_secs(1);
+                self.facts.address = network
+                    .neighbourhood()
+                    .map(|own| (own.address, REDIS_PORT).into());
+            }
             let ports = (&mut around.machine as _, &mut *around.handlers);
             network.with_sockets(now, ports, &self.ports, |streams, _| {
                 let (Stage::Running(running), Some(log)) = (&mut self.stage, log) else {
@@ -174,7 +185,12 @@ impl Database {
                 let denied = (!self.facts.is_open).then_some(DENIED);
                 let voters = running.replica.raft.members().voters().count() as u32;
                 self.facts.replicas = voters / 2;
-                self.facts.quota = running.founding.quota();
+                let left = running
+                    .sharding
+                    .shards
+                    .as_ref()
+                    .map_or(u64::MAX, |it| it.first_quota());
+                self.facts.quota = running.founding.quota().min(left);
                 if core::mem::take(&mut self.is_leaving) {
                     // Where nobody else can lead there is nothing to hand over.
                     let _ = running.replica.raft.hand_over(now, None);
@@ -230,6 +246,12 @@ impl Subsystem for Database {
             visit(&running.writes.usage());
             visit(&running.orders.usage());
             visit(&running.tracks.usage());
+            running
+                .sharding
+                .shards
+                .iter()
+                .flat_map(|it| it.usages())
+                .for_each(|it| visit(&it));
         }
     }
 

@@ -96,6 +96,7 @@ fn watch(call: &Call<'_>, _: &mut Around, _: &mut Report) -> Result<Then, Failur
         cx.until(|around| !around.get::<Storage>().is_preparing())
             .await;
         let changes = cx.ask(|around, reply| {
+            around.get::<Database>().check_unsplit()?;
             let running = around.get_mut::<Database>().running_mut()?;
             let watch = Watch {
                 pattern,

@@ -37,6 +37,7 @@ mod recovery;
 mod removal;
 mod saving;
 mod settings;
+mod sharing;
 mod snapshot;
 mod view;
 mod window;

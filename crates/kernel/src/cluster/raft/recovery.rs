@@ -19,11 +19,15 @@ pub struct Recovery {
     snapshot: Option<Arc<Snapshot>>,
     /// Those of a snapshot whose end was not read yet.
     chunks: Vec<Arc<[u8]>>,
+    /// The record of the vote before those chunks.
+    chunks_from: Option<Lsn>,
+    needed_from: Option<Lsn>,
 }
 
 impl Recovery {
     /// Takes the next record, in the order of the log.
     pub fn learn(&mut self, lsn: Lsn, record: &[u8]) -> Result<(), Unreadable> {
+        self.needed_from.get_or_insert(lsn);
         match Record::parse(record)? {
             Record::Vote { identity, vote } => {
                 self.vote = Some((identity, Ballot::recovered(vote, lsn)));
@@ -32,6 +36,7 @@ impl Recovery {
             Record::Chunk { number, bytes } => {
                 if number == 0 {
                     self.chunks.clear();
+                    self.chunks_from = self.vote.and_then(|(_, ballot)| ballot.record);
                 }
                 if number as usize == self.chunks.len() {
                     self.chunks.push(bytes);
@@ -65,12 +70,19 @@ impl Recovery {
         if is_whole && end.at.index >= self.window.base().index {
             self.window
                 .rebase(end.at, &end.members, lsn, !end.replaces_log);
+            let next = self.window.record_of(end.at.index + 1).unwrap_or(lsn);
+            self.needed_from = self.needed_from.max(self.chunks_from.min(Some(next)));
             self.snapshot = Some(Arc::new(Snapshot {
                 at: end.at,
                 members: end.members,
                 chunks,
             }));
         }
+    }
+
+    /// No record before this one is needed.
+    pub fn needed_from(&self) -> Lsn {
+        self.needed_from.unwrap_or(Lsn(0))
     }
 
     /// That of the disk, if it is not empty.

@@ -154,7 +154,7 @@ impl Raft {
         saving.is_some_and(|saving| saving.replaces_log)
     }
 
-    fn snapshot_index(&self) -> Index {
+    pub(super) fn snapshot_index(&self) -> Index {
         let latest = self.snapshots.latest.as_ref();
         latest.map_or(0, |snapshot| snapshot.at.index)
     }

@@ -13,12 +13,13 @@ use super::arguments::{Arguments, push_word};
 use super::commands;
 use super::parts::{Owner, Part};
 use super::resp::Protocol;
+use super::sharding::{is_global, keys_of};
 use alloc::vec::Vec;
 use core::fmt;
 
 /// Raise it when a command is added or does something else than before, and say so there (`Command::since`): a node that
 /// does not know the version stops there, instead of deriving another state than the others.
-const VERSION: u8 = 3;
+const VERSION: u8 = 4;
 /// Of entries with nothing newer, so that older nodes can go on.
 const FIRST_VERSION: u8 = 1;
 pub(super) const HEADER_BYTES: usize = 28;
@@ -29,6 +30,18 @@ const TRANSACTION: u8 = 2;
 /// A part of a longer entry (`parts.rs`), and the last one of it.
 pub(super) const PART: u8 = 4;
 pub(super) const PART_END: u8 = 8;
+/// Not commands, but an operation of a shard; since version 4.
+const OPERATION: u8 = 16;
+
+pub(super) const fn operation_header() -> [u8; HEADER_BYTES] {
+    let mut header = header(OPERATION, 0);
+    header[0] = 4;
+    header
+}
+
+pub fn is_operation(entry: &[u8]) -> bool {
+    entry.get(1) == Some(&OPERATION)
+}
 
 pub(super) const fn header(flags: u8, database: u8) -> [u8; HEADER_BYTES] {
     let mut header = [0; HEADER_BYTES];
@@ -123,6 +136,18 @@ pub struct Entry<'a> {
 }
 
 impl<'a> Entry<'a> {
+    /// The watched keys and those of the commands.
+    pub fn keys(&self) -> impl Iterator<Item = &'a [u8]> + use<'a> {
+        self.watched
+            .step_by(2)
+            .chain(self.commands.flat_map(keys_of))
+    }
+
+    /// Does a command use all keys?
+    pub fn is_global(&self) -> bool {
+        self.commands.into_iter().any(is_global)
+    }
+
     pub fn parse(bytes: &'a [u8]) -> Result<Self, BadEntry> {
         let (&[version, flags, database, _], _) =
             bytes.split_first_chunk().ok_or(BadEntry::Malformed)?;
@@ -233,6 +258,17 @@ impl Draft {
             self.bytes[0] = self.bytes[0].max(since);
         }
         has_room
+    }
+
+    pub fn push_words(&mut self, words: &[&[u8]]) {
+        let mut bytes = Vec::new();
+        words.iter().for_each(|word| push_word(&mut bytes, word));
+        self.push(Arguments::new(words.len(), &bytes), usize::MAX);
+    }
+
+    /// Goes back to the first part.
+    pub const fn rewind(&mut self) {
+        self.sent = 0;
     }
 
     /// What is to be written to the log next: the entry, or a part of it.

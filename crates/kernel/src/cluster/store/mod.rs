@@ -4,7 +4,7 @@
 //! node derives from these entries, in their order. `clients` is what one node knows of its own clients: who listens
 //! to a channel, and who waits for a list. `commands` is the one table of commands. None of them does I/O.
 
-mod arguments;
+pub mod arguments;
 pub mod clients;
 pub mod commands;
 mod decimal;
@@ -15,6 +15,7 @@ mod parts;
 pub mod refusal;
 pub mod resp;
 pub mod session;
+pub mod sharding;
 pub mod state;
 
 #[cfg(test)]
@@ -39,6 +40,8 @@ limits! {
     STORE_OUTPUT_BYTES_MAX = 1 << 20;
     /// Bytes of requests and replies that all clients hold together, unless the node has other plans.
     STORE_CLIENTS_BYTES = 8 << 20;
+    /// Bytes of one shard's values that a command combines with those of others: the longest string fits.
+    STORE_GATHERED_BYTES_MAX = 2 * STORE_STRING_BYTES_MAX;
     /// Channels and patterns of one subscriber.
     STORE_SUBSCRIPTIONS_MAX = 4096;
     /// Expired keys that are deleted with each entry, so that no entry takes long.

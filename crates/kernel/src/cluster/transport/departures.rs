@@ -90,6 +90,13 @@ impl Departures {
         self.queue.len()
     }
 
+    pub fn long_backlog(&self) -> usize {
+        let messages = self.queue.iter().filter_map(|it| it.message.as_ref());
+        messages
+            .filter(|it| piece_count(it.bytes().len()) > 1)
+            .count()
+    }
+
     pub fn has_room(&self) -> bool {
         self.queue.space() > 0
     }

@@ -41,6 +41,12 @@ impl Transport {
         peer.map_or(0, |peer| peer.departures.backlog())
     }
 
+    /// Those of them that take more than one datagram.
+    pub fn long_backlog(&self, node: u8) -> usize {
+        let peer = self.peers.iter().find(|peer| peer.node == node);
+        peer.map_or(0, |peer| peer.departures.long_backlog())
+    }
+
     /// Shows the oldest message of a channel with the number of its sender; the next call
     /// forgets it.
     pub fn take(&mut self, channel: Channel) -> Option<(u8, &[u8])> {

@@ -20,6 +20,9 @@ impl Running {
         let (now, raft, prng) = (facts.now, &mut self.replica.raft, &mut self.prng);
         if let Some(transport) = cluster.transport() {
             raft.measure(|node| transport.round_trip(node.0));
+            if let Some(shards) = &mut self.sharding.shards {
+                shards.measure(now, &|node| transport.round_trip(node.0));
+            }
         }
         while let Some((from, message)) = cluster.take(Channel::Raft) {
             // What is not understood is counted there.
@@ -69,6 +72,7 @@ impl Running {
                     let outcome = is_done.then_some(()).ok_or(refusal);
                     self.orders.end(number, outcome);
                 }
+                Ok(Message::Shards(bundle)) => self.sharding.started().receive(now, from, bundle),
                 Ok(Message::Overview(peers)) => {
                     let term = raft.term();
                     match overview::parse(now, peers) {

@@ -242,6 +242,7 @@ const GROUP_ROWS: &[Group] = &[
     group("Messages", messages::ROWS),
     group("Subscriptions", session::SUBSCRIPTIONS),
     group("Connection", session::CONNECTION),
+    group("Shards", session::SHARDS),
     group("Backups", backups::ROWS),
 ];
 

@@ -32,6 +32,7 @@ pub fn info(
         }
     }
     let counters = clients.counters;
+    let redirects = node.state.directory().is_some_and(|it| it.redirects);
     let sections = [
         (
             "Server",
@@ -69,7 +70,10 @@ pub fn info(
             "Replication",
             format!("role:master\r\nrayos_node:{}\r\n", node.number),
         ),
-        ("Cluster", "cluster_enabled:0\r\n".to_string()),
+        (
+            "Cluster",
+            format!("cluster_enabled:{}\r\n", u8::from(redirects)),
+        ),
         ("Keyspace", keyspace),
     ];
     let is_all = ["all", "default", "everything"];

@@ -8,18 +8,20 @@ mod connection;
 mod describe;
 mod memory;
 mod output;
+mod routing;
 mod subscriptions;
 mod transaction;
 mod waiting;
 
 pub use connection::ROWS as CONNECTION;
+pub use routing::{ROWS as SHARDS, Routed, Served};
 pub use subscriptions::ROWS as SUBSCRIPTIONS;
 pub use transaction::ROWS as TRANSACTIONS;
 
 use super::arguments::Arguments;
 use super::clients::{ClientId, Clients};
 use super::commands::{Command, Run};
-use super::entry::{Draft, Stamp, WatchedKey};
+use super::entry::{Draft, Entry, Stamp, WatchedKey};
 use super::resp::{Parser, Protocol, ProtocolError, Reply, Request};
 use super::state::{Executed, State};
 use super::{STORE_ENTRY_BYTES_MAX, STORE_OUTPUT_BYTES_MAX};
@@ -64,24 +66,29 @@ pub enum Failure {
     NoLeader,
     /// Nobody knows whether it was or will be.
     Unknown,
+    /// It was not executed: its keys stayed locked or kept moving, or too many requests wait.
+    Busy,
 }
 
 impl Failure {
     pub const fn text(self) -> &'static str {
         match self {
             Self::NoLeader => "CLUSTERDOWN The cluster is down: too few nodes can reach each other",
+            Self::Busy => "TRYAGAIN The keys are busy; the command was not executed",
             Self::Unknown => "UNKNOWN The leader changed; the command may have been executed",
         }
     }
 }
 
 /// What the commands under way are.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Kind {
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Kind {
     Reads,
     Writes,
     Transaction,
     Watch,
+    /// One command that the router answers itself.
+    Router,
     /// One command that waits for elements, until then.
     Pop {
         until: Instant,
@@ -203,10 +210,13 @@ impl Session {
         (self.command, batch.map_or(0, |batch| batch.draft.len()))
     }
 
+    fn has_need(&self) -> bool {
+        self.phase == Phase::Busy { is_told: false } && self.output.len() <= STORE_OUTPUT_BYTES_MAX
+    }
+
     /// What the session waits for; each need is told once.
     pub fn need(&mut self) -> Option<Need<'_>> {
-        let is_new = self.phase == Phase::Busy { is_told: false };
-        if !is_new || self.output.len() > STORE_OUTPUT_BYTES_MAX {
+        if !self.has_need() {
             return None;
         }
         self.phase = Phase::Busy { is_told: true };
@@ -220,8 +230,15 @@ impl Session {
     /// Answers the reads that `need` has told of.
     pub fn read(&mut self, node: &Node<'_>, seed: u64, clients: &mut Clients) {
         let Some(batch) = &self.batch else { return };
+        let is_refused = |entry| !node.state.admits(&entry);
+        if node.state.directory().is_some()
+            && Entry::parse(batch.draft.bytes()).is_ok_and(is_refused)
+        {
+            return self.repeat();
+        }
         if batch.kind == Kind::Watch {
-            self.watch(node);
+            let database = self.database;
+            self.watch(|key| node.state.version(database, key, node.now_ms));
             self.end_batch();
             return;
         }
@@ -248,18 +265,26 @@ impl Session {
 
     /// The entry was applied, or a part of it.
     pub fn executed(&mut self, executed: Executed, node: &Node<'_>, clients: &mut Clients) {
+        let Some(batch) = &mut self.batch else { return };
+        if executed.is_deferred {
+            self.repeat();
+        } else if batch.kind != Kind::Reads && batch.draft.advance() {
+            self.phase = Phase::Busy { is_told: false };
+        } else {
+            self.on_replied(executed, node, clients);
+        }
+    }
+
+    fn on_replied(&mut self, executed: Executed, node: &Node<'_>, clients: &mut Clients) {
         self.account(clients);
         let Some(batch) = &mut self.batch else { return };
         clients.counters.commands += executed.commands as u64;
         clients.counters.refused += executed.refused as u64;
-        if !matches!(batch.kind, Kind::Reads) && batch.draft.advance() {
-            self.phase = Phase::Busy { is_told: false };
-            return;
-        }
+
         if let Kind::Pop { .. } = batch.kind
             && self.output.take_back_null()
         {
-            self.wait(node, clients);
+            self.wait_again(node, clients);
             return;
         }
         batch.draft.remove_first(executed.commands);

@@ -64,7 +64,7 @@ impl Session {
     }
 
     /// Remembers the versions of the keys that `WATCH` names.
-    pub(super) fn watch(&mut self, node: &Node<'_>) {
+    pub(super) fn watch(&mut self, mut version: impl FnMut(&[u8]) -> u64) {
         let Some(words) = self
             .batch
             .as_ref()
@@ -76,7 +76,7 @@ impl Session {
         self.watched.extend(words.after(1).map(|key| WatchedKey {
             key: key.into(),
             database,
-            version: node.state.version(database, key, node.now_ms),
+            version: version(key),
         }));
         self.reply().ok();
     }

@@ -14,6 +14,8 @@ use alloc::vec::Vec;
 
 /// Who was woken may fail to take the element (the leader changed), and nobody else is woken for it.
 const LOOK_AGAIN: Duration = Duration::from_secs(5);
+/// Nobody wakes a client whose key is in a shard on other nodes.
+const POLL: Duration = Duration::from_millis(100);
 
 impl Session {
     pub(super) fn start_pop(
@@ -35,17 +37,29 @@ impl Session {
     }
 
     /// Tries at once if there may be elements, else when there are.
-    pub(super) fn wait(&mut self, node: &Node<'_>, clients: &mut Clients) {
+    fn wait(&mut self, node: &Node<'_>, clients: &mut Clients) {
         if self.has_elements(node) {
             self.phase = Phase::Busy { is_told: false };
             return;
         }
+        self.sleep(node.now + LOOK_AGAIN, clients);
+    }
+
+    /// An attempt has found nothing.
+    pub(super) fn wait_again(&mut self, node: &Node<'_>, clients: &mut Clients) {
+        match node.state.is_split() {
+            true => self.sleep(node.now + POLL, clients),
+            false => self.wait(node, clients),
+        }
+    }
+
+    fn sleep(&mut self, again: Instant, clients: &mut Clients) {
         for key in self.awaited() {
             clients.wait(self.id, self.database, &key);
         }
         self.phase = Phase::Waiting {
             is_woken: false,
-            again: node.now + LOOK_AGAIN,
+            again,
         };
     }
 
@@ -103,7 +117,7 @@ impl Session {
     fn has_elements(&self, node: &Node<'_>) -> bool {
         let is_there = |key: &[u8]| node.state.version(self.database, key, node.now_ms) > 0;
         let keys = self.awaited();
-        keys.is_empty() || keys.iter().any(|key| is_there(key))
+        node.state.is_split() || keys.is_empty() || keys.iter().any(|key| is_there(key))
     }
 
     fn stop_waiting(&self, clients: &mut Clients) {

@@ -8,14 +8,18 @@ mod incoming;
 mod keyspace;
 pub mod list;
 mod noted;
+mod participant;
 mod restore;
+mod shard;
 mod snapshot;
 pub mod sorted;
 pub mod table;
+mod transfer;
 pub mod value;
 
 pub use access::{Reading, SCHEDULE, SERVICES, Writing};
 pub use keyspace::Keyspace;
+pub use participant::Transactions;
 pub use restore::{Restore, RestoreError};
 
 use super::arguments::Arguments;
@@ -29,6 +33,7 @@ use super::{
     STORE_DATABASES, STORE_EXPIRED_AN_ENTRY, STORE_FREED_AN_ENTRY, STORE_OUTPUT_BYTES_MAX,
     STORE_REPLY_BYTES_MAX,
 };
+use alloc::boxed::Box;
 use alloc::vec::Vec;
 use incoming::Incoming;
 
@@ -43,6 +48,8 @@ pub struct State {
     parts: Parts,
     incoming: Option<Incoming>,
     progress: Option<snapshot::Progress>,
+    /// `None` in a store that was never split.
+    shard: Option<Box<shard::Shard>>,
 }
 
 /// What became of an entry or of reads.
@@ -53,6 +60,8 @@ pub struct Executed {
     pub commands: usize,
     /// Those that answered with an error.
     pub refused: usize,
+    /// Nothing was executed, because keys are locked or in another shard.
+    pub is_deferred: bool,
 }
 
 impl State {
@@ -66,21 +75,37 @@ impl State {
     ) -> Result<Executed, BadEntry> {
         let (stamp, part) = entry::parse_part(entry)?;
         let Some(part) = part else {
-            return self.apply_whole(Entry::parse(entry)?, clients, out);
+            return self.admit(Entry::parse(entry)?, clients, out);
         };
         match self.parts.add(part, stamp.quota) {
             Some(whole) => {
                 let entry = Entry::parse(&whole)?;
-                self.apply_whole(Entry { stamp, ..entry }, clients, out)
+                self.admit(Entry { stamp, ..entry }, clients, out)
             }
             None if part.is_last => {
                 Reply::new(Protocol::Resp2, out).error(&Refusal::Interrupted);
                 Ok(Executed {
                     commands: 1,
                     refused: 1,
+                    is_deferred: false,
                 })
             }
             None => Ok(Executed::default()),
+        }
+    }
+
+    fn admit(
+        &mut self,
+        entry: Entry<'_>,
+        clients: &mut Clients,
+        out: Option<&mut Vec<u8>>,
+    ) -> Result<Executed, BadEntry> {
+        match self.admits(&entry) {
+            true => self.apply_whole(entry, clients, out),
+            false => Ok(Executed {
+                is_deferred: true,
+                ..Executed::default()
+            }),
         }
     }
 

@@ -3,9 +3,11 @@
 use super::State;
 use super::incoming::Incoming;
 use super::list::{End, List};
-use super::snapshot::{DATABASE, ELEMENT, END, HEADER_BYTES, KEY, MAGIC, PART, PIECE, VERSION};
+use super::snapshot::{
+    DATABASE, ELEMENT, END, HEADER_BYTES, KEY, MAGIC, PART, PIECE, SHARD, VERSION,
+};
 use super::sorted::Sorted;
-use super::table::Weight;
+use super::table::{Table, Weight};
 use super::value::{Bytes, Hash, Item, Set, Stored, Value};
 use crate::base::crc32c;
 use crate::cluster::store::{STORE_COMMAND_BYTES_MAX, STORE_STRING_BYTES_MAX};
@@ -64,6 +66,7 @@ pub struct Restore {
     is_complete: bool,
     database: usize,
     current: Option<Current>,
+    shard: Vec<u8>,
     /// For a backup, which takes the place of other data: the bytes that it may take meanwhile.
     room: Option<u64>,
 }
@@ -109,7 +112,21 @@ impl Restore {
         Ok(())
     }
 
-    pub fn finish(self) -> Result<State, RestoreError> {
+    /// Reads records of keys alone.
+    pub(super) fn items(records: &[u8]) -> Option<Table<Item>> {
+        let mut restore = Self {
+            has_header: true,
+            ..Self::default()
+        };
+        restore.push(records).ok()?;
+        Some(core::mem::take(&mut restore.state.databases[0].items))
+    }
+
+    pub fn finish(mut self) -> Result<State, RestoreError> {
+        if self.is_complete && !self.shard.is_empty() {
+            let shard = postcard::from_bytes(&self.shard);
+            self.state.shard = Some(shard.map_err(|_| RestoreError::Damaged)?);
+        }
         match (self.has_header, self.is_complete && self.bytes.is_empty()) {
             (false, _) => Err(RestoreError::NotASnapshot),
             (true, false) => Err(RestoreError::Incomplete),
@@ -160,13 +177,17 @@ impl Restore {
             }
             (KEY, None) if !self.is_complete => self.read_key(rest),
             // What had not arrived completely is no part of a backup.
-            (PART | PIECE, None) if !self.is_complete && self.room.is_some() => Ok(()),
+            (PART | PIECE | SHARD, None) if !self.is_complete && self.room.is_some() => Ok(()),
             (PIECE, None) if !self.is_complete => {
                 let name = i64::from_le_bytes(take(&mut rest)?);
                 let since = u64::from_le_bytes(take(&mut rest)?);
                 let incoming = self.state.incoming.get_or_insert_with(Incoming::default);
                 (incoming.name, incoming.since) = (name, since);
                 incoming.push(rest);
+                Ok(())
+            }
+            (SHARD, None) if !self.is_complete => {
+                self.shard.extend_from_slice(rest);
                 Ok(())
             }
             (PART, None) if !self.is_complete => {

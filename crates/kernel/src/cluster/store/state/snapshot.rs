@@ -8,6 +8,7 @@
 //!   element                       its bytes; of a hash with the field and its length in front, of a sorted set the score
 //!   part                          of a long entry that is not complete: node, client, bytes (4 + 8 + ...)
 //!   piece                         of a backup that is not complete: name, time, bytes (8 + 8 + ...)
+//!   shard                         a part of what a shard knows besides its keys, in `postcard`
 //!   end                           CRC-32C of everything before
 //! ```
 //!
@@ -18,10 +19,13 @@ use super::incoming::Incoming;
 use super::table::{Table, place};
 use super::value::{Item, Value};
 use crate::base::crc32c;
+use crate::cluster::store::STORE_STRING_BYTES_MAX;
 use alloc::vec::Vec;
 
 pub(super) const MAGIC: &[u8; 7] = b"rayoskv";
-pub(super) const VERSION: u8 = 2;
+pub(super) const VERSION: u8 = 3;
+/// Is not that of a shard.
+const UNSPLIT_VERSION: u8 = 2;
 /// Has no pieces of backups. Older nodes know it, so it is written whenever it does.
 const FIRST_VERSION: u8 = 1;
 pub(super) const HEADER_BYTES: usize = 16;
@@ -33,6 +37,7 @@ pub(super) const ELEMENT: u8 = 3;
 pub(super) const END: u8 = 4;
 pub(super) const PART: u8 = 5;
 pub(super) const PIECE: u8 = 6;
+pub(super) const SHARD: u8 = 7;
 
 /// What a database remembers for the snapshot that is being written.
 pub struct Saving {
@@ -79,9 +84,20 @@ impl State {
     /// Begins a snapshot of the data as it is now; one that is being written is given up.
     pub fn begin_snapshot(&mut self) {
         let mut ready = MAGIC.to_vec();
-        let has_pieces = self.incoming.is_some();
-        ready.push(if has_pieces { VERSION } else { FIRST_VERSION });
+        ready.push(match (&self.shard, &self.incoming) {
+            (Some(_), _) => VERSION,
+            (None, Some(_)) => UNSPLIT_VERSION,
+            (None, None) => FIRST_VERSION,
+        });
         ready.extend_from_slice(&self.clock.to_le_bytes());
+        if let Some(shard) = &self.shard {
+            for part in postcard::to_allocvec(shard)
+                .unwrap_or_default()
+                .chunks(STORE_STRING_BYTES_MAX)
+            {
+                write_record(&mut ready, SHARD, &[part]);
+            }
+        }
         for ((node, client), bytes) in &self.parts.incomplete {
             let (node, client) = (node.to_le_bytes(), client.to_le_bytes());
             write_record(&mut ready, PART, &[&node, &client, bytes]);
@@ -163,7 +179,7 @@ impl State {
     }
 }
 
-fn write_item(out: &mut Vec<u8>, name: &[u8], item: &Item) {
+pub(super) fn write_item(out: &mut Vec<u8>, name: &[u8], item: &Item) {
     let elements = item.value.len() as u32;
     let kind = match item.value {
         Value::Bytes(_) => 0,

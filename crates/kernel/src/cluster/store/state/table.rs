@@ -177,6 +177,12 @@ impl<V: Weight> Table<V> {
             .map(|(name, value)| (&*name.bytes, value))
     }
 
+    pub fn into_entries(self) -> impl Iterator<Item = (Box<[u8]>, V)> {
+        self.entries
+            .into_iter()
+            .map(|(name, value)| (name.bytes, value))
+    }
+
     /// The entries from a place on, each with its place.
     pub fn from(&self, place: u64) -> impl Iterator<Item = (u64, &[u8], &V)> {
         let first = Sought { place, bytes: b"" };

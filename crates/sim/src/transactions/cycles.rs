@@ -1,0 +1,208 @@
+//! Is a history of transactions on lists strictly serializable?
+//!
+//! As in Elle (Kingsbury and Alvaro, 2020), every appended value is unique, so the longest read of a list shows the order
+//! of its writes. That gives the dependencies between transactions, which must have no cycle. With one step per
+//! transaction this is linearizability. The history must end with a read of every list.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+#[derive(Clone, Debug)]
+pub enum Step {
+    Append(u64, i64),
+    Read(u64, Vec<i64>),
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum End {
+    Committed(u64),
+    Aborted,
+    Unknown,
+}
+
+#[derive(Clone, Debug)]
+pub struct Transaction {
+    pub called: u64,
+    pub steps: Vec<Step>,
+    pub end: End,
+}
+
+/// With Adya's names.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Anomaly {
+    Invented,
+    Duplicate,
+    /// Of two reads of a list, neither is the beginning of the other.
+    Diverged,
+    Lost,
+    /// A transaction does not see its own writes in their order.
+    Internal,
+    /// G1a.
+    AbortedRead,
+    /// G0.
+    WriteCycle,
+    /// G1c.
+    ReadCycle,
+    /// G2, which includes read skew, write skew and intermediate reads.
+    AntiDependencyCycle,
+    /// Serializable, but not in the order of real time.
+    Stale,
+}
+
+/// From, to, and the first kind of cycle for which the edge counts.
+type Edge = (usize, usize, Anomaly);
+
+fn require(holds: bool, anomaly: Anomaly) -> Result<(), Anomaly> {
+    holds.then_some(()).ok_or(anomaly)
+}
+
+pub fn check(history: &[Transaction]) -> Result<(), Anomaly> {
+    let mut edges = dependencies(history)?;
+    // One node for each moment keeps the number of edges linear.
+    let mut moments = Vec::new();
+    for (index, transaction) in history.iter().enumerate() {
+        moments.push((transaction.called, false, index));
+        if let End::Committed(at) = transaction.end {
+            moments.push((at, true, index));
+        }
+    }
+    moments.sort_unstable();
+    for (node, (_, is_end, index)) in (history.len()..).zip(moments) {
+        let (from, to) = if is_end { (index, node) } else { (node, index) };
+        edges.extend([(from, to, Anomaly::Stale), (node, node + 1, Anomaly::Stale)]);
+    }
+    let kinds = [
+        Anomaly::WriteCycle,
+        Anomaly::ReadCycle,
+        Anomaly::AntiDependencyCycle,
+        Anomaly::Stale,
+    ];
+    kinds
+        .into_iter()
+        .try_for_each(|kind| require(is_acyclic(3 * history.len() + 1, &edges, kind), kind))
+}
+
+fn dependencies(history: &[Transaction]) -> Result<Vec<Edge>, Anomaly> {
+    let is_committed = |index: usize| matches!(history[index].end, End::Committed(_));
+    let (mut writers, mut reads) = (BTreeMap::new(), Vec::new());
+    for (index, transaction) in history.iter().enumerate() {
+        for (at, step) in transaction.steps.iter().enumerate() {
+            match step {
+                Step::Append(key, value) => drop(writers.insert((*key, *value), (index, at))),
+                Step::Read(key, list) if is_committed(index) => {
+                    reads.push((*key, list, (index, at)))
+                }
+                Step::Read(..) => {}
+            }
+        }
+    }
+    reads.sort_by_key(|(_, list, _)| list.len());
+    let longest: BTreeMap<_, _> = reads.iter().map(|(key, list, _)| (*key, *list)).collect();
+    let (mut edges, mut seen) = (Vec::new(), BTreeSet::new());
+    let mut order = |from: (usize, usize), to: (usize, usize), kind| {
+        edges.extend((from.0 != to.0).then_some((from.0, to.0, kind)));
+        require(from.0 != to.0 || from < to, Anomaly::Internal)
+    };
+    for (key, list) in &longest {
+        let mut before = None;
+        for value in *list {
+            let writer = *writers.get(&(*key, *value)).ok_or(Anomaly::Invented)?;
+            require(seen.insert(writer), Anomaly::Duplicate)?;
+            require(history[writer.0].end != End::Aborted, Anomaly::AbortedRead)?;
+            if let Some(before) = before.replace(writer) {
+                order(before, writer, Anomaly::WriteCycle)?;
+            }
+        }
+    }
+    for (key, list, reader) in reads {
+        require(longest[&key].starts_with(list), Anomaly::Diverged)?;
+        if let Some(last) = list.last() {
+            order(writers[&(key, *last)], reader, Anomaly::ReadCycle)?;
+        }
+        if let Some(next) = longest[&key].get(list.len()) {
+            order(reader, writers[&(key, *next)], Anomaly::AntiDependencyCycle)?;
+        }
+    }
+    for writer in writers.values() {
+        let has_run = is_committed(writer.0)
+            || seen
+                .range((writer.0, 0)..(writer.0 + 1, 0))
+                .next()
+                .is_some();
+        require(!has_run || seen.contains(writer), Anomaly::Lost)?;
+    }
+    Ok(edges)
+}
+
+/// Removes nodes without predecessors until none is left (Kahn).
+fn is_acyclic(nodes: usize, edges: &[Edge], kind: Anomaly) -> bool {
+    let (mut successors, mut waiting) = (vec![Vec::new(); nodes], vec![0; nodes]);
+    for (from, to, _) in edges.iter().filter(|edge| edge.2 <= kind) {
+        successors[*from].push(*to);
+        waiting[*to] += 1;
+    }
+    let mut free: Vec<_> = (0..nodes).filter(|node| waiting[*node] == 0).collect();
+    while let Some(node) = free.pop() {
+        for next in &successors[node] {
+            waiting[*next] -= 1;
+            free.extend((waiting[*next] == 0).then_some(*next));
+        }
+    }
+    waiting.iter().all(|count| *count == 0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// `x+1` appends and `x=12` reads. `|` separates concurrent transactions, `;` later ones. `!` is an abort, and `?`
+    /// a missing answer.
+    fn history(text: &str) -> Vec<Transaction> {
+        let step = |word: &str| match word.as_bytes() {
+            [key, b'+', value] => Some(Step::Append((*key).into(), (*value).into())),
+            [key, b'=', list @ ..] => Some(Step::Read(
+                (*key).into(),
+                list.iter().map(|it| (*it).into()).collect(),
+            )),
+            _ => None,
+        };
+        let all = (0..)
+            .zip(text.split(';'))
+            .flat_map(|(time, all)| all.split('|').map(move |it| (2 * time, it)));
+        all.map(|(called, text)| Transaction {
+            called,
+            steps: text.split(' ').filter_map(step).collect(),
+            end: match text.trim().chars().last() {
+                Some('!') => End::Aborted,
+                Some('?') => End::Unknown,
+                _ => End::Committed(called + 1),
+            },
+        })
+        .collect()
+    }
+
+    #[test]
+    fn known_anomalies_are_found_and_named() {
+        for (text, expected) in [
+            ("x+1 y+1 | x=1 y+2 | x= ; x=1 y=12", None),
+            ("x+1 ? | x+2 ? | x+3 ! ; x= ; x=2", None),
+            ("x=7", Some(Anomaly::Invented)),
+            ("x+1 ; x=11", Some(Anomaly::Duplicate)),
+            ("x+1 | x+2 | x=2 ; x=12", Some(Anomaly::Diverged)),
+            ("x= x+1 | x= x+2 ; x=2", Some(Anomaly::Lost)),
+            ("x+1 y+1 ? ; x=1 y=", Some(Anomaly::Lost)),
+            ("x+1 x= ; x=1", Some(Anomaly::Internal)),
+            ("x+1 ! | x=1", Some(Anomaly::AbortedRead)),
+            ("x+1 y+1 | x+2 y+2 ; x=12 y=21", Some(Anomaly::WriteCycle)),
+            ("x+1 y=2 | y+2 x=1", Some(Anomaly::ReadCycle)),
+            ("x+1 x+2 | x=1 ; x=12", Some(Anomaly::AntiDependencyCycle)),
+            ("x+1 y+1 | x= y=1 ; x=1", Some(Anomaly::AntiDependencyCycle)),
+            (
+                "x= y+1 | y= x+1 ; x=1 y=1",
+                Some(Anomaly::AntiDependencyCycle),
+            ),
+            ("x+1 ; x= ; x=1", Some(Anomaly::Stale)),
+        ] {
+            assert_eq!(check(&history(text)).err(), expected, "{text}");
+        }
+    }
+}

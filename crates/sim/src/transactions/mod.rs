@@ -1,0 +1,10 @@
+//! Clients that use transactions, and the checks of what they saw.
+//!
+//! They know only the Redis protocol, and run against simulated and real nodes.
+
+pub mod cycles;
+mod reply;
+mod workload;
+
+pub use reply::Reply;
+pub use workload::{Connection, Workload};

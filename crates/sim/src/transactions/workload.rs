@@ -1,0 +1,278 @@
+//! Random requests on lists, registers, bank accounts and sets of coins.
+
+use super::Reply;
+use super::cycles::{self, End, Step, Transaction};
+use crate::history::{Action, Answer, Operation, is_linearizable};
+use rayos_kernel::base::prng::Prng;
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard};
+
+/// Lists in use at a time. Every few steps a new one replaces the oldest.
+const LISTS: u64 = 8;
+const STEPS_A_LIST: u64 = 16;
+const OPERATIONS_A_REGISTER: u64 = 16;
+const ACCOUNTS: u64 = 6;
+const PURSES: u64 = 3;
+/// Keys that are written once, and that every scan has to find.
+const RESTING: usize = 12;
+
+pub trait Connection {
+    /// Sends lines and returns the reply to the last one; `None` if the connection is lost.
+    fn ask(&mut self, lines: &str) -> impl Future<Output = Option<Reply>>;
+}
+
+#[derive(Default)]
+pub struct Workload(Mutex<Seen>);
+
+#[derive(Default)]
+struct Seen {
+    /// Counts events, and so gives their order in real time.
+    clock: u64,
+    steps: u64,
+    register_operations: u64,
+    transactions: Vec<Transaction>,
+    registers: BTreeMap<u64, Vec<Operation>>,
+    complaints: Vec<String>,
+}
+
+/// Odd keys are lists of Redis, even ones strings with commas.
+fn command(step: &Step) -> String {
+    match step {
+        Step::Append(key, value) if key % 2 == 1 => format!("RPUSH {key}:list {value}\n"),
+        Step::Append(key, value) => format!("APPEND {key}:list ,{value}\n"),
+        Step::Read(key, _) if key % 2 == 1 => format!("LRANGE {key}:list 0 -1\n"),
+        Step::Read(key, _) => format!("GET {key}:list\n"),
+    }
+}
+
+async fn good(connection: &mut impl Connection, lines: &str) -> Option<Reply> {
+    connection
+        .ask(lines)
+        .await
+        .filter(|it| !matches!(it, Reply::Error(_)))
+}
+
+impl Workload {
+    fn seen(&self) -> MutexGuard<'_, Seen> {
+        self.0.lock().expect("no client panics")
+    }
+
+    fn tick(&self) -> u64 {
+        let mut seen = self.seen();
+        seen.clock += 1;
+        seen.clock
+    }
+
+    pub async fn prepare(connection: &mut impl Connection) -> Option<()> {
+        let resting: String = (0..RESTING).map(|it| format!(" {it}:resting 1")).collect();
+        good(
+            connection,
+            &format!("MULTI\nSADD 0:purse 0 1 2\nMSET{resting}\nEXEC"),
+        )
+        .await
+        .map(drop)
+    }
+
+    /// Does one thing; `None` if that has failed.
+    pub async fn act(&self, connection: &mut impl Connection, prng: &mut Prng) -> Option<()> {
+        let (a, b, amount) = (prng.below(ACCOUNTS), prng.below(ACCOUNTS), prng.below(100));
+        match prng.below(20) {
+            0..5 => self.run(connection, self.steps(1, prng)).await,
+            5..9 => self.run(connection, self.steps(2 + a % 3, prng)).await,
+            9..13 => self.interact(connection, self.steps(2 + a % 2, prng)).await,
+            13..15 => good(
+                connection,
+                &format!("MULTI\nDECRBY {a}:account {amount}\nINCRBY {b}:account {amount}\nEXEC"),
+            )
+            .await
+            .map(drop),
+            15 => good(
+                connection,
+                &format!(
+                    "SMOVE {}:purse {}:purse {}",
+                    a % PURSES,
+                    b % PURSES,
+                    amount % 3
+                ),
+            )
+            .await
+            .map(drop),
+            16 => self.audit(connection).await,
+            _ => self.use_register(connection, a % 3).await,
+        }
+    }
+
+    fn steps(&self, count: u64, prng: &mut Prng) -> Vec<Step> {
+        let mut seen = self.seen();
+        let step = |_| {
+            seen.steps += 1;
+            let key = seen.steps / STEPS_A_LIST + prng.below(LISTS);
+            if prng.one_in(2) {
+                Step::Append(key, seen.steps as i64)
+            } else {
+                Step::Read(key, Vec::new())
+            }
+        };
+        (0..count).map(step).collect()
+    }
+
+    fn record(&self, called: u64, steps: Vec<Step>, reply: Option<Reply>) -> Option<()> {
+        let end = match reply {
+            Some(Reply::Error(text)) if !text.starts_with("UNKNOWN") => End::Aborted,
+            None | Some(Reply::Error(_)) => End::Unknown,
+            Some(_) => End::Committed(self.tick()),
+        };
+        self.seen()
+            .transactions
+            .push(Transaction { called, steps, end });
+        matches!(end, End::Committed(_)).then_some(())
+    }
+
+    async fn run(&self, connection: &mut impl Connection, mut steps: Vec<Step>) -> Option<()> {
+        let (called, is_one) = (self.tick(), steps.len() == 1);
+        let lines: String = steps.iter().map(command).collect();
+        let reply = connection
+            .ask(&if is_one {
+                lines
+            } else {
+                format!("MULTI\n{lines}EXEC")
+            })
+            .await;
+        let replies = match &reply {
+            Some(Reply::Array(all)) if !is_one => all,
+            one => one.as_slice(),
+        };
+        for (step, reply) in steps.iter_mut().zip(replies) {
+            if let Step::Read(_, list) = step {
+                *list = reply.numbers();
+            }
+        }
+        self.record(called, steps, reply)
+    }
+
+    /// Appends by reading and writing back.
+    async fn interact(&self, connection: &mut impl Connection, mut steps: Vec<Step>) -> Option<()> {
+        let called = self.tick();
+        let id = good(connection, "DTXN BEGIN").await?.text();
+        for step in &mut steps {
+            let (Step::Append(key, _) | Step::Read(key, _)) = step;
+            *key &= !1;
+            let old = good(connection, &format!("DTXN GET {id} {key}:list")).await?;
+            match step {
+                Step::Read(_, list) => *list = old.numbers(),
+                Step::Append(key, value) => drop(
+                    good(
+                        connection,
+                        &format!("DTXN PUT {id} {key}:list {},{value}", old.text()),
+                    )
+                    .await?,
+                ),
+            }
+        }
+        self.record(
+            called,
+            steps,
+            connection.ask(&format!("DTXN COMMIT {id}")).await,
+        )
+    }
+
+    async fn use_register(&self, connection: &mut impl Connection, kind: u64) -> Option<()> {
+        self.seen().register_operations += 1;
+        let register = self.seen().register_operations / OPERATIONS_A_REGISTER;
+        let (called, key) = (self.tick(), format!("{register}:register"));
+        let value = |reply: Reply| reply.text().parse().unwrap_or(0);
+        let (action, answer) = match kind {
+            0 => (
+                Action::Read,
+                Some(Answer::Value(value(
+                    good(connection, &format!("GET {key}")).await?,
+                ))),
+            ),
+            1 => (
+                Action::Write(called),
+                good(connection, &format!("SET {key} {called}"))
+                    .await
+                    .map(|_| Answer::Written),
+            ),
+            _ => {
+                good(connection, &format!("WATCH {key}")).await?;
+                let old = value(good(connection, &format!("GET {key}")).await?);
+                let reply = good(
+                    connection,
+                    &format!("MULTI\nSET {key} {called}\nINCR swaps\nEXEC"),
+                )
+                .await;
+                if reply == Some(Reply::Null) {
+                    return Some(());
+                }
+                (
+                    Action::Swap { old, new: called },
+                    reply.map(|_| Answer::Swapped(true)),
+                )
+            }
+        };
+        let returned = answer.map(|answer| (self.tick(), answer));
+        self.seen()
+            .registers
+            .entry(register)
+            .or_default()
+            .push(Operation {
+                action,
+                called,
+                returned,
+            });
+        answer.map(drop)
+    }
+
+    async fn audit(&self, connection: &mut impl Connection) -> Option<()> {
+        let accounts: String = (0..ACCOUNTS).map(|it| format!(" {it}:account")).collect();
+        let purses: String = (0..PURSES)
+            .map(|it| format!("SCARD {it}:purse\n"))
+            .collect();
+        for (lines, sum) in [
+            (format!("MGET{accounts}"), 0),
+            (format!("MULTI\n{purses}EXEC"), 3),
+        ] {
+            let numbers = good(connection, &lines).await?.numbers();
+            if numbers.iter().sum::<i64>() != sum {
+                self.seen()
+                    .complaints
+                    .push(format!("{numbers:?} do not add up to {sum}"));
+            }
+        }
+        let keys = good(connection, "KEYS *:resting").await?.text();
+        if keys.split(',').count() != RESTING {
+            self.seen().complaints.push(format!("KEYS returns {keys}"));
+        }
+        Some(())
+    }
+
+    /// Reads everything once more, after all other clients have ended.
+    pub async fn conclude(&self, connection: &mut impl Connection) -> Option<()> {
+        let lists = self.seen().steps / STEPS_A_LIST + LISTS;
+        self.run(
+            connection,
+            (0..lists).map(|key| Step::Read(key, Vec::new())).collect(),
+        )
+        .await?;
+        self.audit(connection).await
+    }
+
+    /// Transactions on lists that were acknowledged.
+    pub fn committed(&self) -> usize {
+        self.seen()
+            .transactions
+            .iter()
+            .filter(|it| matches!(it.end, End::Committed(_)))
+            .count()
+    }
+
+    pub fn judge(&self) -> Result<(), String> {
+        let seen = self.seen();
+        cycles::check(&seen.transactions).map_err(|anomaly| format!("{anomaly:?}"))?;
+        if let Some((register, _)) = seen.registers.iter().find(|it| !is_linearizable(it.1)) {
+            return Err(format!("register {register} is not linearizable"));
+        }
+        seen.complaints.first().cloned().map_or(Ok(()), Err)
+    }
+}

@@ -1,0 +1,93 @@
+//! Planted bugs, which show that the runs can fail.
+//!
+//! Each changes the calls of a node on the network into those that a node with the bug would send.
+
+use super::runs::{Tally, run};
+use rayos_kernel::cluster::database::Label;
+use rayos_kernel::cluster::database::shards::Message;
+use rayos_kernel::cluster::store::entry::{Draft, Entry};
+use rayos_kernel::cluster::store::sharding::{Blob, Blocks, Operation, Work};
+
+#[derive(Clone, Copy, Debug)]
+pub enum Bug {
+    CommitIsDropped,
+    AbortCommits,
+    DecisionIsForgottenEarly,
+    ParticipantDecidesAlone,
+    RecoveryAsksForAnotherTransaction,
+    PrepareChecksNoVersions,
+    PrimaryChecksNoVersions,
+    GatheredValuesAreNotWrittenBack,
+    SourceIsNotFrozen,
+    ExportSkipsKeys,
+    SourceKeepsItsKeys,
+}
+
+fn unwatch(work: &mut Work) {
+    let entry = Entry::parse(&work.entry.0).unwrap();
+    let mut draft = Draft::transaction(entry.protocol, entry.database, &[]);
+    for words in entry.commands {
+        draft.push(words, usize::MAX);
+    }
+    work.entry = Blob(draft.bytes().into());
+}
+
+impl Bug {
+    pub fn plant(self, mut bundle: &[u8]) -> Vec<u8> {
+        let mut changed = Vec::new();
+        while let Some(mut message) = Message::take(&mut bundle) {
+            if let Message::Call { shard, entry, .. } = &mut message {
+                let (label, operation) = Label::split(&entry.0).unwrap();
+                let mut operation = Operation::parse(operation).unwrap();
+                self.change(*shard, &mut operation);
+                label.emit(&mut entry.0);
+                entry.0.extend(operation.to_entry());
+            }
+            changed.extend(message.to_bytes());
+        }
+        changed
+    }
+
+    fn change(self, shard: u32, operation: &mut Operation) {
+        use Operation::*;
+        match (self, operation) {
+            (Self::CommitIsDropped, Finish { is_committed, .. }) => *is_committed = false,
+            (Self::AbortCommits, Finish { is_committed, .. }) => *is_committed = true,
+            (Self::DecisionIsForgottenEarly, Decide { others, .. }) => others.clear(),
+            (Self::ParticipantDecidesAlone, Prepare { primary, .. }) => *primary = shard,
+            (Self::RecoveryAsksForAnotherTransaction, Resolve(id)) => id.boot = 0,
+            (Self::PrepareChecksNoVersions, Prepare { work, .. })
+            | (Self::PrimaryChecksNoVersions, Decide { work, .. }) => unwatch(work),
+            (Self::GatheredValuesAreNotWrittenBack, Prepare { work, .. }) => work.items.0.clear(),
+            (Self::SourceIsNotFrozen, Freeze(transfer))
+            | (Self::SourceKeepsItsKeys, Release(transfer)) => transfer.blocks = Blocks::default(),
+            (Self::ExportSkipsKeys, Export(_, cursor)) => cursor.1 += 1 << 44,
+            _ => {}
+        }
+    }
+}
+
+#[test]
+fn every_planted_bug_is_found() {
+    use Bug::*;
+    for bug in [
+        CommitIsDropped,
+        AbortCommits,
+        DecisionIsForgottenEarly,
+        ParticipantDecidesAlone,
+        RecoveryAsksForAnotherTransaction,
+        PrepareChecksNoVersions,
+        PrimaryChecksNoVersions,
+        GatheredValuesAreNotWrittenBack,
+        SourceIsNotFrozen,
+        ExportSkipsKeys,
+        SourceKeepsItsKeys,
+    ] {
+        let found = (0..200)
+            .find_map(|seed| Some((seed, run(seed, Some(bug), &mut Tally::default()).err()?)));
+        println!(
+            "{bug:?}: {:?}",
+            found.unwrap_or_else(|| panic!("{bug:?} is not found"))
+        );
+    }
+}

@@ -1,0 +1,205 @@
+//! One node: the kernel's sessions, shards and Raft, with a log in memory.
+
+use rayos_kernel::base::time::{Duration, Instant};
+use rayos_kernel::cluster::database::Replica;
+use rayos_kernel::cluster::database::shards::{
+    Moment, Outcome, Recovered, Setup, ShardError, Shards, SharedLog,
+};
+use rayos_kernel::cluster::raft::{NodeId, Raft, Settings, Start};
+use rayos_kernel::cluster::store::clients::Clients;
+use rayos_kernel::cluster::store::session::{self, Failure, Session};
+use rayos_kernel::cluster::store::state::State;
+use rayos_kernel::storage::log::{LogModel, Lsn};
+use std::cell::RefCell;
+use std::collections::{BTreeMap, VecDeque};
+use std::rc::Rc;
+
+pub const QUOTA: u64 = 8 << 20;
+/// What a record takes on the disk besides its bytes.
+const RECORD_BYTES: usize = 128;
+
+/// A client's connection. It is closed when one side has dropped it.
+#[derive(Default)]
+pub struct Pipe {
+    pub input: Vec<u8>,
+    pub output: Vec<u8>,
+}
+
+#[derive(Default)]
+pub struct Disk {
+    pub log: LogModel,
+    pub identity: u64,
+    pub bytes_max: usize,
+    pub flush: Option<(Instant, Lsn)>,
+    sizes: VecDeque<(Lsn, usize)>,
+    bytes: usize,
+}
+
+pub struct Node {
+    pub first: Replica,
+    pub shards: Shards,
+    pub due: Instant,
+    pub outcome: Option<Result<(), ShardError>>,
+    clients: Clients,
+    sessions: BTreeMap<u64, (Session, Rc<RefCell<Pipe>>, bool)>,
+}
+
+pub fn facts(state: &State, now: Instant, now_ms: u64) -> session::Node<'_> {
+    session::Node {
+        state,
+        now,
+        now_ms,
+        password: None,
+        number: 0,
+        port: 6379,
+        replicas: 1,
+        quota: QUOTA,
+    }
+}
+
+impl Disk {
+    pub fn new(identity: u64, bytes_max: usize) -> Self {
+        Self {
+            identity,
+            bytes_max,
+            ..Self::default()
+        }
+    }
+}
+
+impl Node {
+    pub fn boot(number: u8, disk: &mut Disk, now: Instant, seed: u64) -> Self {
+        let mut recovered = Recovered::default();
+        for (lsn, record) in disk.log.records() {
+            recovered.learn(lsn, record).unwrap();
+        }
+        disk.sizes = disk
+            .log
+            .records()
+            .map(|(lsn, it)| (lsn, it.len() + RECORD_BYTES))
+            .collect();
+        disk.bytes = disk.sizes.iter().map(|it| it.1).sum();
+        let settings = Settings::default();
+        let start = Start {
+            node: NodeId(number),
+            new_identity: disk.identity,
+            seed,
+            settings,
+        };
+        let raft = Raft::new(recovered.take_first(), start, now, disk.log.durable()).unwrap();
+        let setup = Setup {
+            me: raft.me(),
+            seed,
+            settings,
+            quota: QUOTA,
+            buffer_bytes: 2 << 20,
+            calm: Duration::from_secs(1),
+            absence: Duration::from_secs(2),
+        };
+        let mut shards = Shards::new(setup, recovered);
+        shards.address = Some(([10, 0, 0, number], 6379).into());
+        Self {
+            first: Replica::new(raft),
+            shards,
+            due: now,
+            outcome: None,
+            clients: Clients::default(),
+            sessions: BTreeMap::new(),
+        }
+    }
+
+    pub fn connect(&mut self) -> Rc<RefCell<Pipe>> {
+        let (id, pipe) = (
+            self.clients.counters.connections,
+            Rc::<RefCell<Pipe>>::default(),
+        );
+        let mut session = Session::new(id, &mut self.clients);
+        session.peer = self.shards.address;
+        self.sessions.insert(id, (session, pipe.clone(), false));
+        pipe
+    }
+
+    /// Says whether a client has got something.
+    pub fn step(&mut self, moment: Moment) -> bool {
+        let Self {
+            first,
+            shards,
+            clients,
+            sessions,
+            ..
+        } = self;
+        first.raft.step(moment.now, moment.durable);
+        while first.apply(clients, |_| None).is_some() {}
+        shards.step(moment, first, clients);
+        let (node, mut has_output) = (facts(&first.state, moment.now, moment.now_ms), false);
+        while let Some(outcome) = shards.next_outcome() {
+            match outcome {
+                Outcome::Order(_, result) => self.outcome = Some(result),
+                Outcome::Request(id, result) => {
+                    let (session, _, is_busy) = sessions.get_mut(&id).unwrap();
+                    *is_busy = false;
+                    match result {
+                        Ok(served) => session.on_served(served, &node, clients),
+                        Err(failure) => session.fail(failure),
+                    }
+                }
+            }
+        }
+        for (id, (session, pipe, is_busy)) in sessions.iter_mut().filter(|it| !it.1.2) {
+            let mut pipe = pipe.borrow_mut();
+            let taken = session.step(&pipe.input, &node, clients);
+            pipe.input.drain(..taken);
+            if let Some(request) = session.route(&node, clients) {
+                *is_busy = true;
+                shards.submit(*id, request);
+            } else if session.need().is_some() {
+                // The path of a store that is not split is tested with whole kernels.
+                session.fail(Failure::NoLeader);
+            }
+            has_output |= !session.output().is_empty();
+            pipe.output.extend_from_slice(session.output());
+            session.on_sent(session.output().len());
+        }
+        for (id, (session, ..)) in
+            sessions.extract_if(.., |_, it| !it.2 && Rc::strong_count(&it.1) == 1)
+        {
+            session.close(clients);
+            shards.on_client_gone(id);
+        }
+        has_output
+    }
+
+    pub fn persist(&mut self, now: Instant, disk: &mut Disk) {
+        let (durable, used_percent) = (
+            disk.log.durable(),
+            (100 * disk.bytes / disk.bytes_max) as u64,
+        );
+        let append = &mut |record: &[u8]| {
+            // Small batches, so that a power cut can fall into the middle of an image.
+            let is_busy = disk.log.last_lsn().0 >= durable.through().0 + 4;
+            let size = record.len() + RECORD_BYTES;
+            let lsn = (!is_busy && disk.bytes + size <= disk.bytes_max)
+                .then(|| disk.log.append(record))?;
+            disk.bytes += size;
+            disk.sizes.push_back((lsn, size));
+            Some(lsn)
+        };
+        let needed = self.shards.persist(
+            now,
+            &mut self.first,
+            &mut SharedLog {
+                append,
+                durable,
+                used_percent,
+            },
+        );
+        disk.log.checkpoint(needed);
+        while let Some((_, size)) = disk.sizes.pop_front_if(|it| it.0 < needed) {
+            disk.bytes -= size;
+        }
+        self.due = self
+            .shards
+            .next_deadline(now)
+            .min(self.first.next_deadline(now).unwrap_or(Instant::FAR_FUTURE));
+    }
+}

@@ -1,0 +1,189 @@
+//! Clients work while shards split, merge and move, and while nodes fail.
+
+use super::bugs::Bug;
+use super::world::{Client, World, finish};
+use rayos_kernel::base::prng::Prng;
+use rayos_kernel::base::time::Duration;
+use rayos_kernel::cluster::database::shards::ShardOrder;
+use rayos_sim::transactions::Workload;
+use std::cell::{Cell, RefCell};
+use std::future::poll_fn;
+use std::task::{Context, Poll, Waker};
+
+const CLIENTS: u64 = 5;
+const EVENTS: usize = 8;
+/// Small, so that snapshots and images are frequent.
+const DISK_BYTES: usize = 128 * 1024;
+
+/// What the runs have exercised; crashed nodes take their counts with them.
+#[derive(Default, Debug)]
+pub struct Tally {
+    committed: usize,
+    shards: u32,
+    seats: u32,
+    transfers: u64,
+    recovered: u64,
+    images: u64,
+}
+
+impl World {
+    fn pick(&mut self) -> usize {
+        self.prng.below(self.machines.len() as u64) as usize
+    }
+
+    fn heal(&mut self) {
+        self.cuts.clear();
+        (0..self.machines.len()).for_each(|index| self.start(index));
+    }
+
+    fn disturb(&mut self) {
+        let (one, all) = (self.pick(), 0..self.machines.len());
+        let span = Duration::from_millis(self.prng.below(2000));
+        match self.prng.below(24) {
+            0..3 => self.crash(one),
+            3 => self
+                .cuts
+                .extend(all.flat_map(|other| [(one, other), (other, one)])),
+            4 => self.cuts.extend(
+                all.filter(|_| self.prng.one_in(2))
+                    .map(|other| (one, other)),
+            ),
+            5 => self.machines[one].paused_until = self.now + span,
+            6 => self.machines[one].ahead = self.machines[one].ahead.plus(span),
+            7 => self.machines[one].wall_ms = self.prng.below(1 << 32),
+            8 => {
+                all.for_each(|index| self.crash(index));
+                self.heal();
+            }
+            9..20 => self.heal(),
+            _ => {}
+        }
+    }
+
+    fn reshape(&mut self) {
+        let shards = self.directory().wanted();
+        let [shard, into] = [(); 2].map(|()| shards[self.prng.below(shards.len() as u64) as usize]);
+        let (at, from, to) = (self.pick(), self.pick() as u8 + 1, self.pick() as u8 + 1);
+        let order = match self.prng.below(12) {
+            0..3 if shards.len() < 5 => ShardOrder::Split(shard),
+            3..6 if shards.len() > 2 => ShardOrder::Merge { shard, into },
+            6 => ShardOrder::Balance(self.prng.one_in(2).then_some(30)),
+            _ => ShardOrder::Move { shard, from, to },
+        };
+        if self.machines[at].node.is_some() {
+            self.node(at).shards.order(order);
+        }
+    }
+
+    pub fn has_no_transactions(&self) -> bool {
+        let replicas = self
+            .nodes()
+            .flat_map(|node| node.shards.replicas().map(|it| it.1).chain([&node.first]));
+        replicas
+            .filter_map(|it| it.state.transactions())
+            .all(|it| it.is_empty())
+    }
+}
+
+async fn visit(world: &RefCell<World>, workload: &Workload, is_over: &Cell<bool>) {
+    let mut prng = Prng::new(world.borrow_mut().prng.next_u64());
+    while !is_over.get() {
+        let index = world.borrow_mut().pick();
+        let mut client = Client::new(world, index);
+        while !is_over.get() && workload.act(&mut client, &mut prng).await.is_some() {}
+        let again = world.borrow().now + Duration::from_millis(20);
+        poll_fn(|_| {
+            if world.borrow().now >= again {
+                Poll::Ready(())
+            } else {
+                Poll::Pending
+            }
+        })
+        .await;
+    }
+}
+
+/// Safety under faults first; then, without them, everything that was begun has to end.
+pub fn run(seed: u64, bug: Option<Bug>, tally: &mut Tally) -> Result<(), String> {
+    let mut world = World::new(seed, 3 + (seed % 3) as usize, DISK_BYTES);
+    world.order(ShardOrder::Split(0)).unwrap();
+    let (world, workload, is_over) = (&RefCell::new(world), Workload::default(), Cell::new(false));
+    finish(world, Workload::prepare(&mut Client::new(world, 0))).ok_or("no start")?;
+    let with = || world.borrow_mut();
+    with().bug = bug;
+    with().latency_us = 4000 + seed % 7 * 1000;
+    with().mishaps = [u64::MAX, 2000, 500, 100][(seed % 4) as usize];
+    let mut clients: Vec<_> = (0..CLIENTS)
+        .map(|_| Box::pin(visit(world, &workload, &is_over)))
+        .collect();
+    for event in 0..EVENTS + 100 {
+        if event < EVENTS {
+            with().reshape();
+        }
+        let span = Duration::from_millis(100 + with().prng.below(600));
+        let end = with().now + span;
+        while !clients.is_empty() && with().now < end {
+            clients.retain_mut(|it| {
+                it.as_mut()
+                    .poll(&mut Context::from_waker(Waker::noop()))
+                    .is_pending()
+            });
+            let soon = with().now + Duration::from_millis(20);
+            with().advance(soon);
+        }
+        is_over.set(event >= EVENTS);
+        if is_over.get() {
+            with().heal()
+        } else {
+            with().disturb()
+        }
+    }
+    assert!(clients.is_empty(), "a client hangs");
+    with().mishaps = u64::MAX;
+    with().bug = None;
+    // Late messages and orders come to their end.
+    with().pass(3500);
+    with()
+        .order(ShardOrder::Balance(None))
+        .map_err(|it| it.to_string())?;
+    if !with().directory().is_split() {
+        with().order(ShardOrder::Split(0)).unwrap();
+    }
+    assert!(
+        with().until(World::has_no_transactions),
+        "locks or decisions stay"
+    );
+    finish(world, workload.conclude(&mut Client::new(world, 0)))
+        .ok_or("no service after the faults")?;
+    tally.committed += workload.committed();
+    tally.shards += with().directory().newest_shard;
+    tally.seats += with().directory().newest_seat;
+    for node in with().nodes() {
+        assert_eq!(node.shards.problem(), None);
+        let counters = &node.shards.view().counters;
+        tally.transfers += counters.transfers;
+        tally.recovered += counters.recovered;
+        tally.images += counters.images;
+    }
+    workload.judge()
+}
+
+#[test]
+fn splits_merges_and_moves_under_load_and_faults_lose_nothing() {
+    let number = |name| {
+        std::env::var(name)
+            .ok()
+            .and_then(|it| it.parse::<u64>().ok())
+    };
+    let (first, mut tally) = (number("RAYOS_SEED").unwrap_or(0), Tally::default());
+    let runs = number("RAYOS_RUNS").unwrap_or(number("RAYOS_LONG").map_or(30, |_| 10_000));
+    for seed in first..first + runs {
+        let result =
+            std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| run(seed, None, &mut tally)));
+        assert!(
+            matches!(result, Ok(Ok(()))),
+            "{result:?}; repeat with RAYOS_SEED={seed} RAYOS_RUNS=1"
+        );
+    }
+    println!("{runs} runs: {tally:?}");
+}

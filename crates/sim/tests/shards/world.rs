@@ -1,0 +1,319 @@
+//! Nodes, their network and their clients, all driven by one seed.
+
+use super::bugs::Bug;
+use super::node::{Disk, Node, Pipe};
+use rayos_kernel::base::prng::Prng;
+use rayos_kernel::base::time::{Duration, Instant};
+use rayos_kernel::cluster::database::shards::{Moment, ShardError, ShardOrder};
+use rayos_kernel::cluster::raft::NodeId;
+use rayos_kernel::cluster::store::sharding::Directory;
+use rayos_kernel::storage::log::Lsn;
+use rayos_sim::transactions::{Connection, Reply};
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::future::poll_fn;
+use std::pin::pin;
+use std::rc::Rc;
+use std::task::{Context, Poll, Waker};
+
+pub struct Machine {
+    pub node: Option<Node>,
+    pub disk: Disk,
+    /// How far its clock has jumped ahead, and what its wall clock adds to that.
+    pub ahead: Duration,
+    pub wall_ms: u64,
+    pub paused_until: Instant,
+    inbox: BTreeMap<(Instant, u64), (u8, bool, Vec<u8>)>,
+}
+
+pub struct World {
+    pub now: Instant,
+    pub prng: Prng,
+    pub machines: Vec<Machine>,
+    pub cuts: Vec<(usize, usize)>,
+    /// One in so many messages is lost, and as many come again much later.
+    pub mishaps: u64,
+    pub latency_us: u64,
+    pub bug: Option<Bug>,
+}
+
+impl World {
+    /// A cluster with a leader.
+    pub fn new(seed: u64, nodes: usize, disk_bytes: usize) -> Self {
+        let machine = |index| Machine {
+            node: None,
+            disk: Disk::new(index as u64, disk_bytes),
+            ahead: Duration::ZERO,
+            wall_ms: 0,
+            paused_until: Instant::ZERO,
+            inbox: BTreeMap::new(),
+        };
+        let mut world = Self {
+            now: Instant::ZERO,
+            prng: Prng::new(seed),
+            machines: (0..nodes).map(machine).collect(),
+            cuts: Vec::new(),
+            mishaps: u64::MAX,
+            latency_us: 1000,
+            bug: None,
+        };
+        (0..nodes).for_each(|index| world.start(index));
+        let members: Vec<_> = world.nodes().map(|it| it.first.raft.me()).collect();
+        (0..nodes).for_each(|index| world.node(index).first.raft.found(&members).unwrap());
+        assert!(world.until(|world| world.nodes().any(|it| it.first.is_leader())));
+        world
+    }
+
+    pub fn nodes(&self) -> impl Iterator<Item = &Node> {
+        self.machines.iter().filter_map(|it| it.node.as_ref())
+    }
+
+    /// Also wakes it.
+    pub fn node(&mut self, index: usize) -> &mut Node {
+        let node = self.machines[index].node.as_mut().expect("the node runs");
+        node.due = Instant::ZERO;
+        node
+    }
+
+    pub fn directory(&self) -> Rc<Directory> {
+        self.nodes()
+            .map(|it| it.shards.view().directory.clone())
+            .max_by_key(|it| it.version)
+            .unwrap_or_default()
+    }
+
+    pub fn start(&mut self, index: usize) {
+        let (
+            seed,
+            Machine {
+                node, disk, ahead, ..
+            },
+        ) = (self.prng.next_u64(), &mut self.machines[index]);
+        node.get_or_insert_with(|| Node::boot(index as u8 + 1, disk, self.now + *ahead, seed));
+    }
+
+    pub fn crash(&mut self, index: usize) {
+        let Machine {
+            node, disk, inbox, ..
+        } = &mut self.machines[index];
+        (*node, disk.flush) = (None, None);
+        inbox.clear();
+        disk.log
+            .crash(Lsn(disk.log.durable().through().0 + self.prng.below(4)));
+    }
+
+    /// Gives an order at the first node, and waits until it is carried out.
+    pub fn order(&mut self, order: ShardOrder) -> Result<(), ShardError> {
+        self.node(0).outcome = None;
+        self.node(0).shards.order(order);
+        assert!(self.until(|world| world.nodes().next().unwrap().outcome.is_some()));
+        assert!(
+            self.until(Self::is_settled),
+            "{order:?}: {:?}",
+            self.directory()
+        );
+        self.node(0).outcome.unwrap()
+    }
+
+    pub fn is_settled(&self) -> bool {
+        let directory = self.directory();
+        self.nodes()
+            .all(|it| it.shards.view().directory.version == directory.version)
+            && directory.is_settled()
+    }
+
+    /// Says whether it became true within a minute.
+    pub fn until(&mut self, is_so: impl Fn(&Self) -> bool) -> bool {
+        (0..3000).any(|_| {
+            self.pass(20);
+            is_so(self)
+        })
+    }
+
+    pub fn pass(&mut self, millis: u64) {
+        let end = self.now + Duration::from_millis(millis);
+        while self.advance(end) {}
+    }
+
+    /// Runs until a client has got something (true), or until `end`.
+    pub fn advance(&mut self, end: Instant) -> bool {
+        loop {
+            let due = self.machines.iter().enumerate().filter_map(|(index, it)| {
+                let own = Instant::from_nanos(
+                    it.node
+                        .as_ref()?
+                        .due
+                        .as_nanos()
+                        .saturating_sub(it.ahead.as_nanos()),
+                );
+                let others = [
+                    it.disk.flush.map(|it| it.0),
+                    it.inbox.keys().next().map(|it| it.0),
+                ];
+                Some((
+                    others
+                        .into_iter()
+                        .flatten()
+                        .fold(own, Instant::min)
+                        .max(it.paused_until),
+                    index,
+                ))
+            });
+            let Some((at, index)) = due.min().filter(|it| it.0.max(self.now) < end) else {
+                self.now = self.now.max(end);
+                return false;
+            };
+            self.now = self.now.max(at);
+            if self.step(index) {
+                return true;
+            }
+        }
+    }
+
+    fn step(&mut self, index: usize) -> bool {
+        let machine = &mut self.machines[index];
+        let (node, disk, now) = (
+            machine.node.as_mut().unwrap(),
+            &mut machine.disk,
+            self.now + machine.ahead,
+        );
+        // A tick takes time, so that things arrive together.
+        machine.paused_until = self.now + Duration::from_micros(self.latency_us / 2);
+        if let Some((_, through)) = disk.flush.take_if(|it| it.0 <= self.now) {
+            disk.log.flush(through);
+        }
+        while let Some(next) = machine
+            .inbox
+            .first_entry()
+            .filter(|it| it.key().0 <= self.now)
+        {
+            match next.remove() {
+                (from, true, bytes) => node.first.raft.receive(now, NodeId(from), &bytes).unwrap(),
+                (from, false, bytes) => node.shards.receive(now, from, &bytes),
+            }
+        }
+        let now_ms = now.as_nanos() / 1_000_000 + machine.wall_ms;
+        let has_output = node.step(Moment {
+            now,
+            now_ms,
+            durable: disk.log.durable(),
+        });
+        node.persist(now, disk);
+        if !disk.log.durable().covers(disk.log.last_lsn()) {
+            let at = self.now + Duration::from_micros(self.prng.below(self.latency_us));
+            disk.flush.get_or_insert((at, disk.log.last_lsn()));
+        }
+        let mut sent = Vec::new();
+        while let Some((to, message)) = node.first.raft.next_message() {
+            let mut bytes = Vec::new();
+            message.emit(&mut bytes);
+            sent.push((to.0, true, bytes));
+        }
+        node.shards.send(&mut |to, bundle| {
+            sent.push((
+                to,
+                false,
+                self.bug
+                    .map_or_else(|| bundle.into(), |bug| bug.plant(bundle)),
+            ));
+            true
+        });
+        for (to, is_first, bytes) in sent {
+            self.carry((index, usize::from(to) - 1), is_first, bytes);
+        }
+        has_output
+    }
+
+    fn carry(&mut self, (from, to): (usize, usize), is_first: bool, bytes: Vec<u8>) {
+        let (prng, machine) = (&mut self.prng, &mut self.machines[to]);
+        if machine.node.is_none() || self.cuts.contains(&(from, to)) || prng.one_in(self.mishaps) {
+            return;
+        }
+        let again = prng
+            .one_in(self.mishaps)
+            .then(|| (2_000_000, bytes.clone()));
+        for (micros, bytes) in again.into_iter().chain([(self.latency_us, bytes)]) {
+            let at = self.now + Duration::from_micros(prng.below(micros));
+            machine
+                .inbox
+                .insert((at, prng.next_u64()), (from as u8 + 1, is_first, bytes));
+        }
+    }
+}
+
+pub struct Client<'a> {
+    world: &'a RefCell<World>,
+    index: usize,
+    pipe: Rc<RefCell<Pipe>>,
+}
+
+impl<'a> Client<'a> {
+    pub fn new(world: &'a RefCell<World>, index: usize) -> Self {
+        let pipe = world.borrow_mut().machines[index]
+            .node
+            .as_mut()
+            .map(Node::connect);
+        Self {
+            world,
+            index,
+            pipe: pipe.unwrap_or_default(),
+        }
+    }
+
+    pub fn send(&self, lines: &str) {
+        self.pipe.borrow_mut().input.extend(encode(lines));
+        if let Some(node) = &mut self.world.borrow_mut().machines[self.index].node {
+            node.due = Instant::ZERO;
+        }
+    }
+
+    pub async fn replies(&self, count: usize) -> Option<Vec<Reply>> {
+        let mut replies = Vec::new();
+        poll_fn(|_| {
+            let mut output = &std::mem::take(&mut self.pipe.borrow_mut().output)[..];
+            while !output.is_empty() {
+                replies.push(Reply::read(&mut output).expect("replies are whole"));
+            }
+            if replies.len() >= count || Rc::strong_count(&self.pipe) == 1 {
+                Poll::Ready(())
+            } else {
+                Poll::Pending
+            }
+        })
+        .await;
+        (replies.len() == count).then_some(replies)
+    }
+
+    /// Runs the world until the last line is answered.
+    pub fn text(&mut self, lines: &str) -> String {
+        finish(self.world, self.ask(lines))
+            .expect("the node runs")
+            .text()
+    }
+}
+
+impl Connection for Client<'_> {
+    async fn ask(&mut self, lines: &str) -> Option<Reply> {
+        self.send(lines);
+        self.replies(lines.lines().count()).await?.pop()
+    }
+}
+
+pub fn encode(lines: &str) -> Vec<u8> {
+    let request = |line: &str| {
+        rayos_kernel::cluster::database::request(
+            &line.split(' ').map(str::as_bytes).collect::<Vec<_>>(),
+        )
+    };
+    lines.lines().flat_map(request).collect()
+}
+
+pub fn finish<T>(world: &RefCell<World>, work: impl Future<Output = T>) -> T {
+    let (mut work, end) = (pin!(work), world.borrow().now + Duration::from_secs(60));
+    loop {
+        if let Poll::Ready(result) = work.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
+            return result;
+        }
+        assert!(world.borrow_mut().advance(end), "a client gets no answer");
+    }
+}

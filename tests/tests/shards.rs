@@ -1,0 +1,245 @@
+//! The split store on real nodes: histories under faults, and `redis-cli -c`.
+
+use std::io::{BufReader, Write};
+use std::net::TcpStream;
+use std::pin::pin;
+use std::sync::atomic::{AtomicBool, AtomicU16, Ordering::Relaxed};
+use std::task::{self, Poll, Waker};
+use std::thread;
+use std::time::Duration;
+
+use anyhow::{Context, anyhow, ensure};
+use rayos_kernel::base::prng::Prng;
+use rayos_sim::transactions::{Connection, Reply, Workload};
+use rayos_tests::lab::{BRIDGE, Lab};
+use rayos_tests::poll;
+use xtask::cluster::{Cluster, Plan, lay_out};
+use xtask::qemu::devices::{Backend, Device, Role};
+use xtask::session::Session;
+
+const CLIENTS: u64 = 6;
+const WITHIN: Duration = Duration::from_secs(30);
+
+struct Client(BufReader<TcpStream>);
+
+impl Connection for Client {
+    async fn ask(&mut self, lines: &str) -> Option<Reply> {
+        self.0
+            .get_mut()
+            .write_all(format!("{}\n", lines.trim_end()).as_bytes())
+            .ok()?;
+        lines
+            .lines()
+            .map(|_| Reply::read(&mut self.0))
+            .collect::<Option<Vec<_>>>()?
+            .pop()
+    }
+}
+
+/// A real client blocks, so its work is never pending.
+fn done<T>(work: impl Future<Output = Option<T>>) -> Option<T> {
+    match pin!(work).poll(&mut task::Context::from_waker(Waker::noop())) {
+        Poll::Ready(result) => result,
+        Poll::Pending => None,
+    }
+}
+
+struct Trial {
+    /// The port of a dead node may by now lead to another test's cluster.
+    token: String,
+    ports: Vec<AtomicU16>,
+    workload: Workload,
+    is_over: AtomicBool,
+}
+
+impl Trial {
+    fn connect(&self, turn: u64) -> Option<Client> {
+        let port = self.ports[turn as usize % self.ports.len()].load(Relaxed);
+        let stream = TcpStream::connect(("127.0.0.1", port)).ok()?;
+        stream.set_read_timeout(Some(WITHIN / 3)).ok()?;
+        let mut client = Client(BufReader::new(stream));
+        (done(client.ask(&format!("AUTH {}", self.token)))?.text() == "OK").then_some(client)
+    }
+
+    fn visit(&self, mut prng: Prng) {
+        let is_over = || self.is_over.load(Relaxed);
+        while !is_over() {
+            let client = poll::until("a node", WITHIN / 10, || Ok(self.connect(prng.next_u64())));
+            if let Ok(mut client) = client {
+                while !is_over() && done(self.workload.act(&mut client, &mut prng)).is_some() {}
+            }
+        }
+    }
+
+    fn start(&self, cluster: &mut Cluster, nodes: &[u8]) -> anyhow::Result<()> {
+        cluster.start(nodes)?;
+        for (node, port) in cluster.numbers().zip(&self.ports) {
+            port.store(cluster.port(node, 6379).unwrap_or(0), Relaxed);
+        }
+        Ok(())
+    }
+
+    fn progress(&self, when: &str) -> anyhow::Result<()> {
+        let goal = self.workload.committed() + 40;
+        poll::until(&format!("commits {when}"), WITHIN, || {
+            Ok((self.workload.committed() >= goal).then_some(()))
+        })
+    }
+
+    fn disturb(&self, cluster: &mut Cluster, round: u8) -> anyhow::Result<()> {
+        let all: Vec<u8> = cluster.numbers().collect();
+        let [one, other] = [round, round + 1].map(|it| 1 + it % all.len() as u8);
+        self.progress("before the split")?;
+        order(cluster.session(one)?, "shard resize 4")?;
+        self.progress("after the split")?;
+        cluster.crash(one)?;
+        self.progress("without a node")?;
+        cluster.set_clock(one, ["2041-01-01", "2021-01-01"][usize::from(round % 2)])?;
+        self.start(cluster, &[one])?;
+        order(cluster.session(one)?, "shard resize 3")?;
+        for node in all.iter().filter(|node| **node != other) {
+            cluster.cut(other, *node)?;
+            cluster.cut(*node, other)?;
+        }
+        self.progress("in a partition")?;
+        cluster.switch().heal();
+        self.progress("after the partition")?;
+        all.iter().try_for_each(|node| cluster.crash(*node))?;
+        self.start(cluster, &all)?;
+        self.progress("after a power cut")?;
+        order(cluster.session(other)?, "shard resize 1")?;
+        self.progress("after the merge")
+    }
+}
+
+/// A node refuses orders until it has heard from the others.
+fn order(session: &mut Session, line: &str) -> anyhow::Result<()> {
+    poll::until(line, WITHIN, || {
+        let answer = session.run(line)?;
+        println!("{line}: {}", answer.output.trim());
+        Ok(answer.ok.then_some(()))
+    })
+}
+
+fn try_cluster(nodes: u8, rounds: u8) -> anyhow::Result<()> {
+    let (token, mut plan) = (format!("token-of-shards-on-{nodes}"), Plan::new(nodes));
+    plan.machine = plan
+        .machine
+        .setting(&format!("founders={nodes} token={token}"));
+    let cluster = &mut Cluster::boot(&plan)?;
+    let ports = cluster.numbers().map(|_| AtomicU16::new(0)).collect();
+    let trial = &Trial {
+        token,
+        ports,
+        workload: Workload::default(),
+        is_over: AtomicBool::new(false),
+    };
+    trial.start(cluster, &[])?;
+    poll::until("a first write", WITHIN, || {
+        Ok(trial
+            .connect(0)
+            .and_then(|mut it| done(Workload::prepare(&mut it))))
+    })?;
+    let result = thread::scope(|scope| {
+        for client in 0..CLIENTS {
+            scope.spawn(move || trial.visit(Prng::new(client)));
+        }
+        let result = (0..rounds).try_for_each(|round| trial.disturb(cluster, round));
+        trial.is_over.store(true, Relaxed);
+        result
+    });
+    for node in cluster.numbers().filter(|_| result.is_err()) {
+        let answer = cluster.run(node, "shard list; shard nodes; shard status; dtxn status");
+        println!(
+            "{}",
+            answer.map_or_else(|it| format!("{it:#}"), |it| it.output)
+        );
+    }
+    result?;
+    poll::until("the last reads", WITHIN, || {
+        Ok(trial
+            .connect(0)
+            .and_then(|mut it| done(trial.workload.conclude(&mut it))))
+    })?;
+    println!(
+        "{nodes} nodes: {} transactions on lists were committed",
+        trial.workload.committed()
+    );
+    trial.workload.judge().map_err(|it| anyhow!(it))
+}
+
+#[test]
+fn transactions_are_serializable_while_nodes_fail_and_shards_change() -> anyhow::Result<()> {
+    match std::env::var_os("RAYOS_LONG") {
+        Some(_) => try_cluster(3, 2).and_then(|()| try_cluster(5, 2)),
+        None => try_cluster(3, 1),
+    }
+}
+
+/// A node that clients reach at the address that it has in the cluster.
+fn boot_in(lab: &Lab, node: u8) -> anyhow::Result<Session> {
+    let (tap, disk) = (
+        format!("node{node}"),
+        lab.scratch().path().join(format!("disk{node}")),
+    );
+    lab.namespace().add_tap(&tap)?;
+    lab.namespace()
+        .ip(&format!("link set {tap} master {BRIDGE}"))?;
+    std::fs::File::create(&disk)?.set_len(512 << 20)?;
+    let shape = lab.shape_with(Device::network(
+        "net0",
+        Backend::Tap(tap),
+        &format!("52:54:00:52:00:0{node}"),
+    ));
+    let shape = shape
+        .cores(1)
+        .memory_mib(128)
+        .virtio(Device::new("disk0", Role::Disk(disk)))
+        .virtio(Device::new("entropy0", Role::Entropy));
+    let settings = format!(
+        "node={node} ip=10.77.0.{node}/24 cluster-key=key-of-the-lab founders=2 store=open"
+    );
+    let mut session = Session::start(&shape.setting(&settings), WITHIN)?;
+    session.wait_until_ready(WITHIN)?;
+    lay_out(&mut session)?;
+    Ok(session)
+}
+
+#[test]
+fn redis_cli_finds_the_slots_and_the_shared_log_wraps() -> anyhow::Result<()> {
+    let lab = Lab::new()?;
+    let (mut node, _other) = (boot_in(&lab, 2)?, boot_in(&lab, 3)?);
+    let tool = |name, line: &str| {
+        lab.run(
+            name,
+            &format!("-h 10.77.0.2 {line}")
+                .split(' ')
+                .collect::<Vec<_>>(),
+        )
+    };
+    let expect = |line: &str, expected: &str| {
+        poll::until(line, WITHIN / 3, || {
+            Ok(tool("redis-cli", line)?.contains(expected).then_some(()))
+        })
+        .with_context(|| format!("{:?}", tool("redis-cli", line)))
+    };
+    order(&mut node, "shard resize 2")?;
+    expect("cluster keyslot {foo}bar", "12182")?;
+    expect("mset foo one bar two", "OK")?;
+    expect("get foo", "one")?;
+    // More than the log holds, for one shard only, while the others are idle.
+    tool("redis-benchmark", "-t set -d 20000 -n 500 -c 4 -q")?;
+    order(&mut node, "shard redirect on")?;
+    expect("get foo", "MOVED 12182 10.77.0.3:6379")?;
+    expect("-c set foo three", "OK")?;
+    expect("-c get foo", "three")?;
+    expect("-c mget foo bar", "three\ntwo")?;
+    expect("cluster slots", "8192\n16383\n10.77.0.3\n6379")?;
+    expect("cluster shards", "slots\n0\n8191")?;
+    expect("--cluster check 10.77.0.2:6379", "All 16384 slots covered")?;
+    ensure!(
+        !node.run("kv backup all.kv")?.ok,
+        "a backup would miss keys"
+    );
+    Ok(())
+}
