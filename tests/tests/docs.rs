@@ -38,6 +38,7 @@ const NOT_RUN: [(&str, &str); 20] = [
     ("cargo xtask bench guest", MEASURES_ALONE),
     ("cargo xtask bench keys", MEASURES_ALONE),
     ("cargo xtask bench mesh", MEASURES_ALONE),
+    ("cargo xtask bench shards", MEASURES_ALONE),
     ("cargo xtask bench bft", MEASURES_ALONE),
     ("cargo xtask doctor", "its verdict is about this machine"),
     (

@@ -21,6 +21,7 @@ use std::process::ExitCode;
 
 pub use comparison::{Bench, Comparison, Contender};
 pub use net::linux_guest::with_servers;
+pub use raft::postgres::home as postgres_home;
 
 use crate::doctor::{self, Purpose};
 use crate::outcome::Outcome;
@@ -65,6 +66,8 @@ enum Name {
     Net,
     /// Replicated store: one node beside Redis, three beside etcd
     Raft,
+    /// Split store: writes and transactions with 1 to 5 nodes and 1 to 16 shards, beside PostgreSQL and etcd
+    Shards,
     /// Notary: entries of four nodes beside writes of their replicated store
     Bft,
     /// Instructions that boot, network and disk cost, beside another kernel or other settings
@@ -83,6 +86,7 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
         Name::Mesh => mesh::bench()?,
         Name::Net => net::bench()?,
         Name::Raft => raft::bench()?,
+        Name::Shards => raft::shards::bench()?,
         Name::Bft => raft::notary::bench()?,
         Name::Work => work::bench(options.against.as_deref().unwrap_or_default())?,
     };

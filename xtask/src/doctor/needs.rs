@@ -356,6 +356,13 @@ pub static NEEDS: &[Need] = &[
         remedy: |system| system.packages(&["etcd-server"]),
     },
     Need {
+        name: "PostgreSQL",
+        purposes: &[Purpose::Benchmarks],
+        serves: "is what transactions are compared with",
+        probe: || crate::bench::postgres_home().map(|path| path.display().to_string()),
+        remedy: |system| system.packages(&["postgresql"]),
+    },
+    Need {
         name: "mkfs.ext4",
         purposes: &[Purpose::Benchmarks],
         serves: "formats the disks of Linux guests",

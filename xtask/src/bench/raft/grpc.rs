@@ -1,4 +1,4 @@
-//! As much of gRPC (HTTP/2, RFC 9113) as it takes to put a key into etcd, one at a time.
+//! As much of gRPC (HTTP/2, RFC 9113) as it takes to put keys into etcd, one request at a time.
 //!
 //! It costs etcd less than its JSON gateway, which would ask it in this way.
 
@@ -8,7 +8,6 @@ use std::net::TcpStream;
 use anyhow::{bail, ensure};
 
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
-const PATH: &[u8] = b"/etcdserverpb.KV/Put";
 
 const DATA: u8 = 0;
 const HEADERS: u8 = 1;
@@ -26,7 +25,6 @@ pub struct Client {
     stream: TcpStream,
     /// The stream of the next request; a client's have odd numbers.
     next: u32,
-    headers: Vec<u8>,
 }
 
 struct Frame {
@@ -43,17 +41,26 @@ impl Client {
         // All answers of a run together fit into this window.
         let window = (1_u32 << 30).to_be_bytes();
         stream.write_all(&frame(WINDOW_UPDATE, 0, 0, &window))?;
-        Ok(Client {
-            stream,
-            next: 1,
-            headers: headers(),
-        })
+        Ok(Client { stream, next: 1 })
     }
 
     pub fn put(&mut self, key: &[u8], value: &[u8]) -> anyhow::Result<()> {
-        let (number, message) = (self.next, message(key, value));
+        self.call(b"/etcdserverpb.KV/Put", &put_request(key, value))
+    }
+
+    /// A `TxnRequest` without conditions.
+    pub fn put_pair(&mut self, keys: &[String; 2], value: &[u8]) -> anyhow::Result<()> {
+        let puts = keys
+            .each_ref()
+            .map(|key| field(2, &field(2, &put_request(key.as_bytes(), value))));
+        self.call(b"/etcdserverpb.KV/Txn", &puts.concat())
+    }
+
+    fn call(&mut self, path: &[u8], request: &[u8]) -> anyhow::Result<()> {
+        let message = [&[0], &(request.len() as u32).to_be_bytes()[..], request].concat();
+        let number = self.next;
         self.next += 2;
-        let headers = frame(HEADERS, END_HEADERS, number, &self.headers);
+        let headers = frame(HEADERS, END_HEADERS, number, &headers(path));
         let data = frame(DATA, END_STREAM, number, &message);
         self.stream.write_all(&[headers, data].concat())?;
         let mut is_answered = false;
@@ -103,11 +110,11 @@ fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
 }
 
 /// The request's headers without compression (RFC 7541): numbers are places in the static table.
-fn headers() -> Vec<u8> {
+fn headers(path: &[u8]) -> Vec<u8> {
     let text = |text: &[u8]| [&[text.len() as u8], text].concat();
     [
         vec![0x83, 0x86, 0x04], // POST, http, and a path:
-        text(PATH),
+        text(path),
         vec![0x01], // The authority:
         text(b"etcd"),
         vec![0x0f, 0x10], // The type of the content:
@@ -119,13 +126,12 @@ fn headers() -> Vec<u8> {
     .concat()
 }
 
-/// A `PutRequest` in protocol buffers, behind gRPC's flag and length.
-fn message(key: &[u8], value: &[u8]) -> Vec<u8> {
-    let field = |number: u8, bytes: &[u8]| {
-        // Lengths have seven bits a byte, and two bytes are enough here.
-        let length = [bytes.len() as u8 | 0x80, (bytes.len() >> 7) as u8];
-        [&[number << 3 | 2], &length[..], bytes].concat()
-    };
-    let request = [field(1, key), field(2, value)].concat();
-    [&[0], &(request.len() as u32).to_be_bytes()[..], &request].concat()
+fn put_request(key: &[u8], value: &[u8]) -> Vec<u8> {
+    [field(1, key), field(2, value)].concat()
+}
+
+/// In protocol buffers, lengths have seven bits a byte; two bytes are enough here.
+fn field(number: u8, bytes: &[u8]) -> Vec<u8> {
+    let length = [bytes.len() as u8 | 0x80, (bytes.len() >> 7) as u8];
+    [&[number << 3 | 2], &length[..], bytes].concat()
 }

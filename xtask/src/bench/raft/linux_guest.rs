@@ -40,7 +40,20 @@ echo "the server ended with $?"
 
 /// `name` is that of the archive; `command` is a line of the guest's shell.
 pub fn prepare(name: &str, program: &Path, command: &str) -> anyhow::Result<linux::Guest> {
-    linux::Guest::with(|version| make_initramfs(version, name, program, command))
+    prepare_with(name, program, command, &|_| Ok(()))
+}
+
+/// Does something with a directory or a file.
+pub type Step<'a> = &'a dyn Fn(&Path) -> anyhow::Result<()>;
+
+/// `add` puts more files below the guest's root.
+pub fn prepare_with(
+    name: &str,
+    program: &Path,
+    command: &str,
+    add: Step<'_>,
+) -> anyhow::Result<linux::Guest> {
+    linux::Guest::with(|version| make_initramfs(version, name, program, command, add))
 }
 
 fn make_initramfs(
@@ -48,11 +61,13 @@ fn make_initramfs(
     name: &str,
     program: &Path,
     command: &str,
+    add: Step<'_>,
 ) -> anyhow::Result<PathBuf> {
     let scratch = Scratch::new().context("cannot create a temporary directory")?;
     let root = scratch.path();
     linux::take(root, Path::new(linux::BUSYBOX))?;
     linux::take_with_libraries(root, program)?;
+    add(root)?;
     // The kernel itself has ext4.
     let modules = [linux::NETWORK_MODULES, &["virtio_blk"]].concat();
     linux::take_modules(root, version, &modules)?;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 
-use super::linux_guest;
+use super::linux_guest::{self, Step};
 use super::writers::{self, Dialect};
 use super::{DISK_MIB, MEMORY_MIB, Measured, Party, Report, Value, compare};
 use crate::bench::comparison::Comparison;
@@ -30,6 +30,7 @@ const REDIS_PORT: u16 = 6379;
 const WRITES_FOR: Duration = Duration::from_secs(4);
 /// Emulated code is slow when it runs for the first time, and etcd has a lot of it.
 const WARM_UP_FOR: Duration = Duration::from_secs(15);
+const WARM_UP_CLIENTS: Clients = 8;
 const ORDER_WITHIN: Duration = Duration::from_secs(10);
 
 /// So many clients write at the same time.
@@ -52,9 +53,8 @@ const VALUES: &[Value] = &[
 ];
 
 pub fn comparisons() -> anyhow::Result<Vec<Comparison>> {
-    let rayos = boot_rayos()?;
-    let linux = linux_guest::prepare("etcd", Path::new(SERVER), SERVE)?;
-    let etcd = boot_etcd(&linux)?;
+    let rayos = boot_rayos(MEMBERS, plan)?;
+    let (linux, etcd) = boot_etcd(Dialect::Etcd, plan)?;
     let ours: Party<Clients> = ("RayOS".to_string(), Rc::new(RefCell::new(rayos)));
     let name = format!("etcd on Linux {}", linux.version);
     let peer: Party<Clients> = (name, Rc::new(RefCell::new(etcd)));
@@ -65,12 +65,13 @@ pub fn comparisons() -> anyhow::Result<Vec<Comparison>> {
     Ok(comparisons.collect())
 }
 
-/// Three guests that agree, and the ports of this host that lead to them.
-struct Members {
+/// Guests that agree, and the ports of this host that lead to them.
+pub struct Members {
     // The machines end before what they are connected to.
     guests: Guests,
     dialect: Dialect,
     ports: Vec<SocketAddr>,
+    shards: usize,
     /// Of the first one.
     command_line: String,
     _switch: Option<Switch>,
@@ -82,8 +83,10 @@ enum Guests {
     Linux(Vec<Guest>),
 }
 
-fn boot_rayos() -> anyhow::Result<Members> {
-    let (plan, disks) = plan(MEMBERS, "founders=3 store=open", |_| Ok(()))?;
+type Planner = fn(u8, &str, Step<'_>) -> anyhow::Result<(Plan, Disks)>;
+
+pub fn boot_rayos(nodes: u8, plan: Planner) -> anyhow::Result<Members> {
+    let (plan, disks) = plan(nodes, &format!("founders={nodes} store=open"), &|_| Ok(()))?;
     let cluster = Cluster::boot(&plan)?;
     let ports = cluster.numbers().map(|node| cluster.port(node, REDIS_PORT));
     let ports = ports.collect::<Option<Vec<u16>>>();
@@ -91,29 +94,37 @@ fn boot_rayos() -> anyhow::Result<Members> {
     Members::start(Guests::RayOs(cluster), Dialect::Redis, ports, None, disks)
 }
 
-fn boot_etcd(linux: &crate::linux::Guest) -> anyhow::Result<Members> {
+pub fn boot_etcd(
+    dialect: Dialect,
+    plan: Planner,
+) -> anyhow::Result<(crate::linux::Guest, Members)> {
+    let linux = linux_guest::prepare("etcd", Path::new(SERVER), SERVE)?;
+    let members = boot_linux(&linux, MEMBERS, (dialect, ETCD_PORT), plan)?;
+    Ok((linux, members))
+}
+
+pub fn boot_linux(
+    linux: &crate::linux::Guest,
+    nodes: u8,
+    (dialect, port): (Dialect, u16),
+    plan: Planner,
+) -> anyhow::Result<Members> {
     let settings = "net.ifnames=0 eth0=10.0.2.15/24";
-    let (plan, disks) = plan(MEMBERS, settings, linux_guest::format)?;
-    let count = usize::from(MEMBERS);
+    let (plan, disks) = plan(nodes, settings, &linux_guest::format)?;
+    let count = usize::from(nodes);
     let switch = Switch::new(disks.directory.path(), count, Weather::default(), plan.seed)?;
     let (mut guests, mut ports) = (Vec::new(), Vec::new());
-    for node in 1..=MEMBERS {
+    for node in 1..=nodes {
         let shape = plan.node(node, &switch, disks.directory.path())?.shape;
         let shape = shape.setting(&format!("eth1=10.77.0.{node}/24"));
         let marker = linux_guest::MARKER;
         let mut guest = Guest::boot_linux(shape.clone(), &linux.kernel, &linux.initramfs, marker)?;
         let deadline = Deadline::after(ORDER_WITHIN);
-        let forward = forward::open_free(guest.machine()?, &shape, ETCD_PORT, deadline)?;
+        let forward = forward::open_free(guest.machine()?, &shape, port, deadline)?;
         ports.push(forward.host_port);
         guests.push(guest);
     }
-    Members::start(
-        Guests::Linux(guests),
-        Dialect::Etcd,
-        ports,
-        Some(switch),
-        disks,
-    )
+    Members::start(Guests::Linux(guests), dialect, ports, Some(switch), disks)
 }
 
 /// The disks of the members, below a directory that outlives them.
@@ -123,11 +134,7 @@ pub struct Disks {
 }
 
 /// Machines of the same shape for everybody, with disks that were prepared in this way.
-pub fn plan(
-    nodes: u8,
-    settings: &str,
-    prepare: impl Fn(&Path) -> anyhow::Result<()>,
-) -> anyhow::Result<(Plan, Disks)> {
+pub fn plan(nodes: u8, settings: &str, prepare: Step<'_>) -> anyhow::Result<(Plan, Disks)> {
     let directory = Scratch::new().context("cannot create a temporary directory")?;
     let mut images = Vec::new();
     for node in 1..=nodes {
@@ -136,6 +143,22 @@ pub fn plan(
         prepare(image.path())?;
         images.push(image);
     }
+    Ok(plan_with(nodes, settings, directory, images))
+}
+
+/// The same with sparse files, for many machines.
+pub fn sparse_plan(nodes: u8, settings: &str, prepare: Step<'_>) -> anyhow::Result<(Plan, Disks)> {
+    let directory = Scratch::new().context("cannot create a temporary directory")?;
+    for node in 1..=nodes {
+        let place = directory.path().join(format!("node{node}"));
+        std::fs::create_dir(&place)?;
+        std::fs::File::create(place.join("disk0.img"))?.set_len((DISK_MIB as u64) << 20)?;
+        prepare(&place.join("disk0.img"))?;
+    }
+    Ok(plan_with(nodes, settings, directory, Vec::new()))
+}
+
+fn plan_with(nodes: u8, settings: &str, directory: Scratch, images: Vec<Image>) -> (Plan, Disks) {
     let mut plan = Plan::new(nodes);
     plan.machine = plan.machine.memory_mib(MEMORY_MIB).setting(settings);
     plan.disks = Some(directory.path().to_path_buf());
@@ -143,7 +166,7 @@ pub fn plan(
         _images: images,
         directory,
     };
-    Ok((plan, disks))
+    (plan, disks)
 }
 
 impl Members {
@@ -160,13 +183,18 @@ impl Members {
             guests,
             dialect,
             ports: ports.into_iter().map(address).collect(),
+            shards: 1,
             command_line: String::new(),
             _switch: switch,
             _disks: disks,
         };
         members.wait()?;
         // Whether writes succeed is found out when they are measured.
-        let _ = writers::write(dialect, &members.ports, LOADS[LOADS.len() - 1], WARM_UP_FOR);
+        let span = match members.guests {
+            Guests::RayOs(_) => WRITES_FOR,
+            Guests::Linux(_) => WARM_UP_FOR,
+        };
+        let _ = writers::write(dialect, &members.ports, WARM_UP_CLIENTS, span);
         let mut command_lines = Vec::new();
         members.each(|machine| {
             command_lines.push(machine.command_line().to_string());
@@ -195,17 +223,36 @@ impl Members {
             }),
         }
     }
+
+    fn resize(&mut self, shards: usize) -> anyhow::Result<()> {
+        if let Guests::RayOs(cluster) = &mut self.guests
+            && self.shards != shards
+        {
+            let answer = cluster.run(1, &format!("shard resize {shards}"))?;
+            anyhow::ensure!(answer.ok, "{}", answer.output);
+            self.shards = shards;
+        }
+        Ok(())
+    }
+
+    pub fn load(
+        &mut self,
+        dialect: Dialect,
+        (clients, span): (Clients, Duration),
+        shards: usize,
+    ) -> anyhow::Result<Report> {
+        self.each(|machine| machine.qmp().resume(Deadline::after(ORDER_WITHIN)))?;
+        // They may have to elect a leader first, since they stood still one after the other.
+        let ready = self.wait().and_then(|()| self.resize(shards));
+        let report = ready.and_then(|()| writers::write(dialect, &self.ports, clients, span));
+        self.each(|machine| machine.qmp().pause(Deadline::after(ORDER_WITHIN)))?;
+        report
+    }
 }
 
 impl Measured<Clients> for Members {
     fn measure(&mut self, clients: &Clients) -> anyhow::Result<Report> {
-        self.each(|machine| machine.qmp().resume(Deadline::after(ORDER_WITHIN)))?;
-        // They may have to elect a leader first, since they stood still one after the other.
-        let ready = self.wait();
-        let report =
-            ready.and_then(|()| writers::write(self.dialect, &self.ports, *clients, WRITES_FOR));
-        self.each(|machine| machine.qmp().pause(Deadline::after(ORDER_WITHIN)))?;
-        report
+        self.load(self.dialect, (*clients, WRITES_FOR), 1)
     }
 
     fn command_line(&self) -> String {

@@ -4,6 +4,8 @@ mod grpc;
 mod linux_guest;
 mod members;
 pub mod notary;
+pub mod postgres;
+pub mod shards;
 pub mod single;
 pub mod writers;
 

@@ -62,7 +62,7 @@ struct Agreement {
 
 pub fn bench() -> anyhow::Result<Bench> {
     let settings = format!("founders={MEMBERS} token={TOKEN}");
-    let (plan, disks) = plan(MEMBERS, &settings, |_| Ok(()))?;
+    let (plan, disks) = plan(MEMBERS, &settings, &|_| Ok(()))?;
     let cluster = Cluster::boot(&plan)?;
     let ports = cluster.numbers().map(|node| cluster.port(node, HTTP_PORT));
     let ports = ports.collect::<Option<Vec<u16>>>();

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, ensure};
 
 use super::Report;
-use super::grpc;
 use super::notary::TOKEN;
+use super::{grpc, postgres};
 use crate::bench::statistics::Samples;
 use crate::deadline::Deadline;
 
@@ -24,6 +24,10 @@ const KEYS_A_CLIENT: u32 = 100;
 pub enum Dialect {
     Redis,
     Etcd,
+    /// These write two keys in one transaction.
+    RedisPairs,
+    EtcdPairs,
+    PostgresPairs,
     /// A command of RayOS by HTTP, in which `KEY` and `VALUE` are replaced.
     Command(&'static str),
 }
@@ -32,6 +36,9 @@ enum Client {
     Redis(TcpStream),
     Command(BufReader<TcpStream>, &'static str),
     Etcd(grpc::Client),
+    RedisPairs(BufReader<TcpStream>),
+    EtcdPairs(grpc::Client),
+    PostgresPairs(postgres::Client),
 }
 
 impl Client {
@@ -41,6 +48,9 @@ impl Client {
         stream.set_nodelay(true)?;
         let mut client = match dialect {
             Dialect::Redis => Client::Redis(stream),
+            Dialect::RedisPairs => Client::RedisPairs(BufReader::new(stream)),
+            Dialect::EtcdPairs => Client::EtcdPairs(grpc::Client::over(stream)?),
+            Dialect::PostgresPairs => Client::PostgresPairs(postgres::Client::over(stream)?),
             Dialect::Command(command) => Client::Command(BufReader::new(stream), command),
             Dialect::Etcd => Client::Etcd(grpc::Client::over(stream)?),
         };
@@ -51,7 +61,14 @@ impl Client {
 
     /// Returns when the store has acknowledged the write.
     fn put(&mut self, key: &str) -> anyhow::Result<()> {
+        // The slots of keys that differ by a prefix alone are not independent.
+        let pair = || [key.to_string(), key.chars().rev().collect()];
         let stream = match self {
+            Client::RedisPairs(stream) => return set_pair(stream, &pair()),
+            Client::EtcdPairs(client) => return client.put_pair(&pair(), &VALUE),
+            Client::PostgresPairs(client) => {
+                return client.put_pair(&pair(), str::from_utf8(&VALUE)?);
+            }
             Client::Redis(stream) => stream,
             Client::Etcd(client) => return client.put(key.as_bytes(), &VALUE),
             Client::Command(stream, command) => return run(stream, command, key),
@@ -71,6 +88,24 @@ impl Client {
         );
         Ok(())
     }
+}
+
+fn set_pair(stream: &mut BufReader<TcpStream>, keys: &[String; 2]) -> anyhow::Result<()> {
+    let bulk = |word: &str| format!("${}\r\n{word}\r\n", word.len());
+    let words = [
+        "MSET",
+        &keys[0],
+        str::from_utf8(&VALUE)?,
+        &keys[1],
+        str::from_utf8(&VALUE)?,
+    ];
+    stream
+        .get_mut()
+        .write_all(format!("*5\r\n{}", words.map(bulk).concat()).as_bytes())?;
+    let mut answer = String::new();
+    stream.read_line(&mut answer)?;
+    ensure!(answer == "+OK\r\n", "MSET is answered with {answer}");
+    Ok(())
 }
 
 fn run(stream: &mut BufReader<TcpStream>, command: &str, key: &str) -> anyhow::Result<()> {
