@@ -21,7 +21,7 @@ use xtask::{process, workspace};
 
 const MEASURES_ALONE: &str = "it takes minutes, and measures nothing beside other tests";
 /// Commands of `sh` blocks that are not run here, each with the reason.
-const NOT_RUN: [(&str, &str); 21] = [
+const NOT_RUN: &[(&str, &str)] = &[
     ("cargo xtask test", "it is what runs this test"),
     ("cargo xtask test --host-only", "it is what runs this test"),
     ("cargo xtask test --filter editor", "it runs this test"),
@@ -39,6 +39,7 @@ const NOT_RUN: [(&str, &str); 21] = [
     ("cargo xtask bench keys", MEASURES_ALONE),
     ("cargo xtask bench mesh", MEASURES_ALONE),
     ("cargo xtask bench rt", MEASURES_ALONE),
+    ("cargo xtask bench shards", MEASURES_ALONE),
     ("cargo xtask bench bft", MEASURES_ALONE),
     ("cargo xtask doctor", "its verdict is about this machine"),
     (
@@ -184,7 +185,7 @@ fn commands_of_the_book_succeed() {
         std::env::var("PATH").unwrap()
     );
 
-    let mut unseen: BTreeMap<&str, &str> = NOT_RUN.into();
+    let mut unseen: BTreeMap<&str, &str> = NOT_RUN.iter().copied().collect();
     let mut done = BTreeSet::new();
     let mut problems = Vec::new();
     for block in blocks("sh") {
