@@ -313,7 +313,7 @@ impl Machine for Metal {
 
     fn real_time(&self) -> Option<&'static dyn RealTimeCores> {
         Some(&sched::real_time::running::Cores)
-}
+    }
 
     fn take_power_button(&mut self) -> bool {
         power_button::take_press()

@@ -126,7 +126,7 @@ pub trait Machine: Any {
     /// Runs real-time tasks; `None` where the cores are simulated.
     fn real_time(&self) -> Option<&'static dyn RealTimeCores> {
         None
-}
+    }
 
     /// Was the power button pressed since the last call?
     fn take_power_button(&mut self) -> bool {

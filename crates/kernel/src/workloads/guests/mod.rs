@@ -114,7 +114,7 @@ impl Guests {
     /// The tenant of a machine that runs.
     pub(super) fn tenant_of(&self, name: &str) -> Option<Tenant> {
         Some(self.get(name).ok()?.running()?.account.tenant)
-}
+    }
 
     /// For a job: sweeps the memory of one of the running machines. The end of the job wakes the control loop.
     pub(super) fn sweeper(
