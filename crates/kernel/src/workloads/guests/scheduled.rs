@@ -105,7 +105,7 @@ impl Guests {
     }
 
     /// Lets that machine arrive, and no other of the scheduler's.
-    pub fn expect(&mut self, name: Option<&str>) {
+    pub fn let_arrive(&mut self, name: Option<&str>) {
         self.expected = name.map(|it| (Name::cut_from(it), false));
     }
 

@@ -72,7 +72,7 @@ impl MachineAgent {
             journey
                 .failure
                 .get_or_insert_with(|| "it has stopped".into());
-            guests.expect(None);
+            guests.let_arrive(None);
         }
         for replica in own.filter(|it| it.migration.is_none() && leases.duty(now, it) == Duty::Run)
         {
@@ -172,7 +172,7 @@ impl MachineMover<'_> {
                 (journey.replica.name(), Some(Instant::ZERO)),
             );
         }
-        guests.expect(None);
+        guests.let_arrive(None);
         Some(outcome)
     }
 }
@@ -192,7 +192,7 @@ impl Mover for MachineMover<'_> {
             if !guests.maybe_unschedule(&name, false) {
                 return Ok(false);
             }
-            guests.expect(Some(&name));
+            guests.let_arrive(Some(&name));
             self.agent.started.insert(replica.id, (name, None));
         }
         self.agent.journey = Some(Journey {
