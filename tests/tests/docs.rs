@@ -21,7 +21,7 @@ use xtask::{process, workspace};
 
 const MEASURES_ALONE: &str = "it takes minutes, and measures nothing beside other tests";
 /// Commands of `sh` blocks that are not run here, each with the reason.
-const NOT_RUN: [(&str, &str); 21] = [
+const NOT_RUN: [(&str, &str); 20] = [
     ("cargo xtask test", "it is what runs this test"),
     ("cargo xtask test --host-only", "it is what runs this test"),
     ("cargo xtask test --filter editor", "it runs this test"),
@@ -38,7 +38,6 @@ const NOT_RUN: [(&str, &str); 21] = [
     ("cargo xtask bench guest", MEASURES_ALONE),
     ("cargo xtask bench keys", MEASURES_ALONE),
     ("cargo xtask bench mesh", MEASURES_ALONE),
-    ("cargo xtask bench rt", MEASURES_ALONE),
     ("cargo xtask bench bft", MEASURES_ALONE),
     ("cargo xtask doctor", "its verdict is about this machine"),
     (
