@@ -52,7 +52,10 @@ fn boot(memory_mib: u32, cores: u32) -> Result<Node> {
 }
 
 fn start(node: &mut Node, number: u64, mebibytes: u64, rest: &str) -> Result<()> {
-    let options = format!("--memory {}M -- {mebibytes} {number} {rest}", mebibytes + 4);
+    let options = format!(
+        "--memory {}M -- {mebibytes} {number} {rest}",
+        mebibytes + 4.max(mebibytes / 25)
+    );
     node.run("pages", &format!("p{number}"), &options)
 }
 

@@ -35,7 +35,7 @@ pub fn command() -> anyhow::Result<ExitCode> {
         let (modules, disk_mib) = if trace.ends_with("store") {
             (&[][..], STORE_DISK_MIB)
         } else {
-(&modules[..], DISK_MIB)
+            (&modules[..], DISK_MIB)
         };
         let (mut node, network) = Node::boot_rayos(modules, (256, disk_mib), SETTINGS)?;
         node.guest.resume()?;

@@ -41,7 +41,11 @@ pub fn bench() -> anyhow::Result<Bench> {
     let scratch = Scratch::new()?;
     let modules = [("pages", examples::build(PAGES_SOURCE, scratch.path())?)];
     let linux = Node::paused(boot_linux()?, None)?;
-    let (rayos, _network) = Node::boot_rayos(&modules, (MEMORY_MIB, DISK_MIB), "compress=fast overcommit=400")?;
+    let (rayos, _network) = Node::boot_rayos(
+        &modules,
+        (MEMORY_MIB, DISK_MIB),
+        "compress=fast overcommit=400",
+    )?;
     let nodes = [("RayOS", rayos), ("Linux", linux)]
         .map(|(name, node)| (name, Rc::new(RefCell::new(node))));
     for (_, node) in &nodes {

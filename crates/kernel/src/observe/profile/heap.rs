@@ -86,7 +86,9 @@ fn leaks(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failu
 
 fn forget(_: &Call<'_>, _: &mut Around, report: &mut Report) -> Result<Then, Failure> {
     (control()?.mark)().ok_or(UNCHECKED)?;
-    report.text("").line("mem leaks now shows only newer blocks");
+    report
+        .text("")
+        .line("mem leaks now shows only newer blocks");
     Ok(Then::Done)
 }
 
