@@ -19,7 +19,7 @@ const REGION_BYTES: usize = 64 << 20;
 macro_rules! peer {
     ($kind:ty, |$it:ident, $block:ident, $layout:ident| $allocate:expr, $free:expr) => {
         impl Region for $kind {
-            #[allow(unused_unsafe)]
+            #[allow(unused_unsafe, reason = "some allocate safely")]
             fn allocate(&mut self, $layout: Layout) -> Option<usize> {
                 let $it = self;
                 // SAFETY: a trace has no empty layout.
@@ -72,9 +72,9 @@ fn main() -> std::io::Result<()> {
             "allocator", "median ns", "worst ns", "waste KiB"
         );
         let show = |name: &str, region: &mut dyn Region| {
-            let cost = trace
-                .cost(region, || begun.elapsed().as_nanos() as u64)
-                .expect("the trace fits");
+            let Some(cost) = trace.cost(region, || begun.elapsed().as_nanos() as u64) else {
+                return println!("{name:24} the trace does not fit");
+            };
             let (median, waste) = (
                 cost.median_ps as f64 / 1000.0,
                 (cost.touched_bytes - trace.peak_bytes) >> 10,

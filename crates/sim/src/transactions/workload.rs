@@ -54,7 +54,7 @@ async fn good(connection: &mut impl Connection, lines: &str) -> Option<Reply> {
 
 impl Workload {
     fn seen(&self) -> MutexGuard<'_, Seen> {
-        self.0.lock().expect("no client panics")
+        self.0.lock().unwrap_or_else(|it| it.into_inner())
     }
 
     fn tick(&self) -> u64 {
