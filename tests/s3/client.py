@@ -98,6 +98,8 @@ def listings(bucket):
         assert [it["Key"] for it in listed()["Contents"]] == keys
         assert [it["Prefix"] for it in listed(Delimiter="/")["CommonPrefixes"]] == ["d0/", "d1/", "d2/"]
         assert len(listed(Prefix="d1/ +")["Contents"]) == 4
+    assert s3.delete_objects(**bucket, Delete={"Objects": [{"Key": keys[0], "VersionId": "old"}]})["Errors"]
+    s3.head_object(**bucket, Key=keys[0])
     refused("BucketNotEmpty", s3.delete_bucket, **bucket)
     s3.delete_objects(**bucket, Delete={"Objects": [{"Key": key} for key in keys]})
 

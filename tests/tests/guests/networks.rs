@@ -19,10 +19,13 @@ fn machines_come_back_with_their_network_and_their_addresses() -> Result<()> {
     node.printed("early", "10.88.0.2/24")?;
     node.ask("vm start late")?;
     node.printed("late", "10.88.0.3/24")?;
+    node.expect("schedule vm svc kernel=vmlinuz mem=16 net=web", "created")?;
+    node.printed("svc-1", "10.88.0.4/24")?;
     node.ask("poweroff")?;
     node.session.wait_for_end(WITHIN)?;
     node.shell = Guest::boot_plain(&node.shape)?;
     node.printed("late", "10.88.0.3/24")?;
+    node.printed("svc-1", "10.88.0.4/24")?;
     node.expect("network", "bridged")?;
     node.ping("10.88.0.2")
 }

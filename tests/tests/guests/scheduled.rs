@@ -38,7 +38,11 @@ fn a_machine_is_placed_migrates_in_a_drain_and_is_replaced_when_its_node_dies() 
     nodes[second].refuses("vm migrate web-1 1", "belongs to the scheduler")?;
 
     let count = client.get()?;
-    nodes[0].ask(&format!("schedule drain {}", second + 1))?;
+    let (_, said) = nodes[0].attempt(&format!("schedule drain {}", second + 1))?;
+    ensure!(
+        said.contains("draining") && !said.contains("replaced"),
+        "{said}"
+    );
     nodes[0].expect("schedule nodes", "drained")?;
     assert_eq!(client.get()?, count + 1);
     nodes[second].expect_nothing_left()?;

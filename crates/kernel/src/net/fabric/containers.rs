@@ -51,7 +51,7 @@ impl Network {
         let address = address.ok_or("all its addresses are in use; see network leases")?;
         interface.floating.retain(|it| *it != address);
         interface.floating.push(address.into());
-        (fabric.is_changed, fabric.has_leased) = (true, true);
+        fabric.is_changed = true;
         let mut seat = NetworkSeat {
             network,
             address,

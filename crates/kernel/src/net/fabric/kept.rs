@@ -117,6 +117,8 @@ impl Fabric {
             .filter(|it| it.node.is_none());
         let leases = gateway.and_then(|it| it.leases.as_ref()).map(|pool| {
             let bound = pool.all.iter().filter(|(_, it)| it.is_bound);
+            // Containers take an address when they start, and some do not start again.
+            let bound = bound.filter(|(_, it)| !it.hardware.is_group());
             Setting::Leases(
                 bound
                     .map(|(address, it)| (*address, it.hardware.bytes()))

@@ -187,7 +187,7 @@ impl LeasePool {
 
     /// A lease without an end, for a container.
     pub fn reserve(&mut self, now: Instant, name: &str) -> Option<Ipv4Addr> {
-        // The same after a reboot; a group's address, so that no client can have it.
+        // The same at each start; a group's address, so that no client can have it.
         let [a, b, c, d, e, ..] = sha256(&[name.as_bytes()]);
         let hardware = Mac::of([3, a, b, c, d, e]);
         let address = self

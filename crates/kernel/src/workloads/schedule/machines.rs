@@ -6,12 +6,13 @@ use super::migrator::Mover;
 use super::state::{
     Crash, Figures, Migration, NodeNumber, Outcome, Plan, Replica, ReplicaId, State, Status,
 };
+use crate::base::digest::sha256;
 use crate::base::time::{Duration, Instant};
 use crate::subsystem::{Around, Failure};
 use crate::workloads::guests::Guests;
 use crate::workloads::guests::scheduled::{Leaving, MachineState};
 use crate::workloads::guests::settings::Settings;
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::{String, ToString};
 
 /// A system that fails at once must not count as ready before that.
@@ -22,6 +23,8 @@ const RESTART_AFTER: Duration = Duration::from_secs(5);
 pub struct MachineAgent {
     /// The name of each that may be here, and when it is killed if it is being stopped.
     pub started: BTreeMap<ReplicaId, (String, Option<Instant>)>,
+    /// Those that came by migration were ready before; else a drain that follows at once would replace them.
+    migrated: BTreeSet<ReplicaId>,
     journey: Option<Journey>,
 }
 
@@ -60,7 +63,11 @@ impl MachineAgent {
                 };
                 *kill_at = kill_at.iter().copied().chain([now + patience]).min();
             }
-            statuses.extend(guests.scheduled(name).map(|it| (*id, status(now, it))));
+            statuses.extend(
+                guests
+                    .scheduled(name)
+                    .map(|it| (*id, status(now, it, self.migrated.contains(id)))),
+            );
             kill_at.is_none_or(|at| !guests.maybe_unschedule(name, now < at))
         });
         if let Some(journey) = self
@@ -85,6 +92,7 @@ impl MachineAgent {
             }
             statuses.entry(replica.id).or_insert(Status::Starting);
         }
+        self.migrated.retain(|id| self.started.contains_key(id));
         statuses
     }
 
@@ -106,16 +114,19 @@ impl MachineAgent {
         };
         let mut settings = Settings::parse(&name, &template.options)?;
         if settings.hardware.is_none() {
-            settings.choose_hardware(around.seed());
+            // The same after a reboot of its node, so that it keeps its lease.
+            let [a, b, c, d, ..] = sha256(&[name.as_bytes(), &template.revision.to_le_bytes()]);
+            settings.choose_hardware([a, b, c, d]);
         }
+        self.migrated.remove(&replica.id);
         self.started.insert(replica.id, (name, None));
         around.get_mut::<Guests>().schedule(now, settings)
     }
 }
 
-fn status(now: Instant, (state, since): (MachineState<'_>, Instant)) -> Status {
+fn status(now: Instant, (state, since): (MachineState<'_>, Instant), was_ready: bool) -> Status {
     match state {
-        MachineState::Running if now >= since + READY_AFTER => Status::Ready,
+        MachineState::Running if was_ready || now >= since + READY_AFTER => Status::Ready,
         MachineState::Running | MachineState::Changing => Status::Starting,
         MachineState::Paused => Status::Unready("paused".into()),
         MachineState::Off(why, printed) => failed(printed, why),
@@ -193,6 +204,7 @@ impl Mover for MachineMover<'_> {
                 return Ok(false);
             }
             guests.let_arrive(Some(&name));
+            self.agent.migrated.insert(replica.id);
             self.agent.started.insert(replica.id, (name, None));
         }
         self.agent.journey = Some(Journey {

@@ -57,10 +57,16 @@ pub fn delete_objects(
         Xml::new("DeleteResult"),
         elements(body, "Quiet") == ["true"],
     );
-    for key in elements(body, "Object")
-        .into_iter()
-        .filter_map(|it| text_of(it, "Key"))
-    {
+    for object in elements(body, "Object") {
+        let Some(key) = text_of(object, "Key") else {
+            continue;
+        };
+        // An object that has no versions has the version `null`.
+        if text_of(object, "VersionId").is_some_and(|it| it != "null") {
+            let error = xml.open("Error").add("Key", &key);
+            error.add("Code", &"NoSuchVersion").close();
+            continue;
+        }
         edit.remove(&(request.name.field() + &key));
         if !is_quiet {
             xml.open("Deleted").add("Key", &key).close();
