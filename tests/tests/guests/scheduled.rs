@@ -35,6 +35,10 @@ fn a_machine_is_placed_migrates_in_a_drain_and_is_replaced_when_its_node_dies() 
         &mut nodes[0],
         &format!("schedule migrate web {}", second + 1),
     )?;
+    for column in ["connections", "broken"] {
+        let counts = nodes[0].numbers("schedule migration", "migrations", column)?;
+        ensure!(counts.is_empty(), "nobody has counted {column}");
+    }
     nodes[second].refuses("vm migrate web-1 1", "belongs to the scheduler")?;
 
     let count = client.get()?;

@@ -5,6 +5,7 @@ use super::lease::{Duty, Leases};
 use super::migrator::Mover;
 use super::state::{
     Crash, Figures, Migration, NodeNumber, Outcome, Plan, Replica, ReplicaId, State, Status,
+    UNCOUNTED,
 };
 use crate::base::digest::sha256;
 use crate::base::time::{Duration, Instant};
@@ -162,7 +163,7 @@ impl MachineMover<'_> {
         let figures = moved.map(|it| Figures {
             pause_ns: it.downtime.as_nanos(),
             sent_bytes: it.sent_bytes as u64,
-            connections: 0,
+            connections: UNCOUNTED,
         });
         Some(if self.has(&journey.replica) {
             Outcome::Kept(why)
@@ -174,7 +175,7 @@ impl MachineMover<'_> {
     fn arrive(&mut self, journey: &mut Journey) -> Option<Outcome> {
         let guests = self.around.get_mut::<Guests>();
         let outcome = match guests.has_arrived() {
-            true => Outcome::Arrived { broken: 0 },
+            true => Outcome::Arrived { broken: UNCOUNTED },
             false => Outcome::Missed(journey.failure.take()?),
         };
         if let Outcome::Missed(_) = outcome {

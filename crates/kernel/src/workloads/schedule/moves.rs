@@ -4,7 +4,7 @@ use super::changes::{state, store, storing};
 use super::placement::Request;
 use super::planner::obstacle;
 use super::records::Wish;
-use super::state::{Ending, NodeNumber, Replica, State};
+use super::state::{Ending, NodeNumber, Replica, State, UNCOUNTED};
 use super::{Scheduler, turn};
 use crate::base::report::{Report, Value};
 use crate::base::time::Duration;
@@ -95,13 +95,17 @@ fn migrate(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then,
                     "migrated {name} to node {node}{}",
                     pause.unwrap_or_default()
                 ));
-                if broken > 0 {
+                if let Some(broken @ 1..) = counted(broken) {
                     cx.say(format_args!("connections reset: {broken}"));
                 }
                 Ok(())
             }
         }
     }))
+}
+
+fn counted(connections: usize) -> Option<usize> {
+    (connections != UNCOUNTED).then_some(connections)
 }
 
 fn migrations(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
@@ -112,13 +116,13 @@ fn migrations(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), 
     );
     for past in &plan.past_migrations {
         let (word, figures, broken, why) = match &past.ending {
-            Ending::Migrated { figures, broken } => ("migrated", *figures, Some(*broken), ""),
+            Ending::Migrated { figures, broken } => ("migrated", *figures, counted(*broken), ""),
             Ending::Stayed(why) => ("stayed", None, None, why.as_str()),
             Ending::Replaced(why) => ("replaced", None, None, why.as_str()),
         };
         table.row(cells! {
             past.container.as_str(), past.from, past.to, word, figures.map(|it| Duration::from_nanos(it.pause_ns)),
-            figures.map(|it| it.sent_bytes), figures.map(|it| it.connections), broken, why
+            figures.map(|it| it.sent_bytes), figures.and_then(|it| counted(it.connections)), broken, why
         });
     }
     for it in plan

@@ -14,6 +14,9 @@ use serde::{Deserialize, Serialize};
 pub type NodeNumber = u8;
 pub type ReplicaId = u32;
 
+/// Stands for the connections of a virtual machine, which its node does not see. An `Option` would change the records.
+pub const UNCOUNTED: usize = usize::MAX;
+
 /// Replicas listen on these ports of their nodes.
 const PORTS: core::ops::Range<u32> = 20_000..30_000;
 /// Their own addresses begin here, one for each port.
