@@ -2,7 +2,6 @@
 //!
 //! Zig, which compiles C as well, and AssemblyScript are fetched into the target directory on first use.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
@@ -76,22 +75,12 @@ pub fn python_package(package: &str) -> anyhow::Result<PathBuf> {
 }
 
 fn install(program: &str, options: &[&str], package: &str) -> anyhow::Result<PathBuf> {
-    let packages = workspace::cache().join("packages");
-    let directory = packages.join(package);
-    if !directory.exists() {
+    workspace::cached(package, |directory| {
         eprintln!("+ {program} install {package}");
-        // An interrupted download must not pass for the package.
-        let part = packages.join(format!("{package}.part"));
-        succeed(
-            Command::new(program)
-                .arg("install")
-                .args(options)
-                .arg(&part)
-                .arg(package),
-        )?;
-        fs::rename(part, &directory)?;
-    }
-    Ok(directory)
+        let mut command = Command::new(program);
+        command.arg("install").args(options).arg(directory);
+        succeed(command.arg(package))
+    })
 }
 
 /// Runs a tool; its failure is an error with what it has said.

@@ -3,7 +3,6 @@
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
-use std::sync::Mutex;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
@@ -100,8 +99,7 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
 
 pub fn make(system: System, directory: &Path) -> anyhow::Result<()> {
     // Tests share the archive in the cache.
-    static MAKING: Mutex<()> = Mutex::new(());
-    let _alone = MAKING.lock();
+    let _alone = workspace::lock("guest")?;
     let (kernel, ram_disk) = match system {
         System::Debian => {
             let guest = Guest::with(|version| make_ram_disk(version, GUEST_MODULES))?;

@@ -1,6 +1,6 @@
 //! Builds the kernel for bare metal, if its sources have changed.
 
-use std::fs::{self, File};
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Mutex;
@@ -111,13 +111,8 @@ pub fn ensure(build: Build) -> anyhow::Result<PathBuf> {
 }
 
 fn build_when_stale(build: Build) -> anyhow::Result<()> {
-    let cache = workspace::cache();
-    fs::create_dir_all(&cache).with_context(|| format!("cannot create {}", cache.display()))?;
     // Two processes must not fill the same file: the later one waits, and then finds it up to date.
-    let lock =
-        File::create(cache.join("kernel.lock")).context("cannot create the kernel's build lock")?;
-    rustix::fs::flock(&lock, rustix::fs::FlockOperation::LockExclusive)
-        .context("waiting for another build")?;
+    let _alone = workspace::lock("kernel")?;
 
     // Taken before the build, so that a source that changes meanwhile is seen to differ the next time.
     let sources = fingerprint_of_sources();

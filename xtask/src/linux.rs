@@ -326,6 +326,7 @@ fn other_kernel(
     packages: &[&str],
     modules: &[&str],
 ) -> anyhow::Result<(PathBuf, String)> {
+    let _alone = workspace::lock(&format!("linux-{name}"))?;
     let place = directory().join(name);
     let kept = || find(&place, |name| name.starts_with(KERNEL_PREFIX));
     let version = || kept().and_then(|kernel| version_of(&kernel));

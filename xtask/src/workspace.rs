@@ -1,11 +1,13 @@
 //! Paths: the checkout, its target directory, and scratch space that is removed after use.
 
-use std::fs;
+use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{SystemTime, UNIX_EPOCH};
+
+use anyhow::Context;
 
 /// How many serial logs stay; older ones are removed when a new one is begun.
 const SERIAL_LOGS_MAX: usize = 200;
@@ -49,6 +51,32 @@ pub fn target() -> PathBuf {
 /// What xtask keeps between runs: stamps, downloaded peers of benchmarks, logs.
 pub fn cache() -> PathBuf {
     target().join("xtask")
+}
+
+/// Waits until no other thread or process makes this part of the cache; dropping the file lets the next one in.
+pub fn lock(part: &str) -> anyhow::Result<File> {
+    let path = cache().join(format!("{part}.lock"));
+    let file = fs::create_dir_all(cache()).and_then(|()| File::create(&path));
+    file.and_then(|file| file.lock().map(|()| file))
+        .with_context(|| format!("cannot lock {}", path.display()))
+}
+
+/// A directory of the cache that `make` fills at its first use. One that was interrupted does not pass for whole.
+pub fn cached(
+    name: &str,
+    make: impl FnOnce(&Path) -> anyhow::Result<()>,
+) -> anyhow::Result<PathBuf> {
+    let _alone = lock(name)?;
+    let (whole, part) = (cache().join(name), cache().join(format!("{name}.part")));
+    if !whole.exists() {
+        if part.exists() {
+            fs::remove_dir_all(&part)?;
+        }
+        fs::create_dir(&part)?;
+        make(&part)?;
+        fs::rename(&part, &whole)?;
+    }
+    Ok(whole)
 }
 
 /// A path for a new serial log; its directory exists, and logs beyond the newest few are gone.
@@ -143,6 +171,29 @@ mod tests {
         fs::write(path.join("file"), "text").unwrap();
         drop(scratch);
         assert!(!path.exists());
+    }
+
+    #[test]
+    fn of_several_threads_one_fills_a_cached_directory_and_a_failure_leaves_nothing() {
+        let (name, made) = (unique_name(), AtomicU32::new(0));
+        let failed = cached(&name, |part| {
+            fs::write(part.join("half"), "")?;
+            anyhow::bail!("interrupted")
+        });
+        assert!(failed.is_err());
+        let make = |part: &Path| {
+            made.fetch_add(1, Ordering::Relaxed);
+            (0..200).try_for_each(|it| Ok(fs::write(part.join(it.to_string()), "")?))
+        };
+        let files = || fs::read_dir(cached(&name, make).unwrap()).unwrap().count();
+        std::thread::scope(|scope| {
+            for thread in [(); 8].map(|()| scope.spawn(files)) {
+                assert_eq!(thread.join().unwrap(), 200);
+            }
+        });
+        assert_eq!(made.into_inner(), 1);
+        fs::remove_dir_all(cache().join(&name)).unwrap();
+        fs::remove_file(cache().join(format!("{name}.lock"))).unwrap();
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Builds the image builder (`crates/image`) if its sources have changed.
 
 use std::collections::hash_map::DefaultHasher;
-use std::fs::{self, File};
+use std::fs;
 use std::hash::{Hash, Hasher};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -34,10 +34,7 @@ pub fn ensure() -> anyhow::Result<Builder> {
     fs::create_dir_all(&directory)
         .with_context(|| format!("cannot create {}", directory.display()))?;
     // Two processes must not prepare the same sources: the later one waits, and then finds everything up to date.
-    let lock =
-        File::create(directory.join("lock")).context("cannot create the image builder's lock")?;
-    rustix::fs::flock(&lock, rustix::fs::FlockOperation::LockExclusive)
-        .context("waiting for another build")?;
+    let _alone = workspace::lock("image-builder")?;
 
     let compiler = compiler::find(&directory)?;
     let identity = identity(&compiler)?;
