@@ -10,13 +10,13 @@ use anyhow::{Context, ensure};
 use sha2::{Digest, Sha256};
 
 use crate::deadline::Deadline;
+use crate::doctor::{self, Purpose};
 use crate::outcome::{Outcome, Unusable};
+use crate::toolchain::wasi::{self, Wasi};
 use crate::{process, workspace};
 
 const BUILD_WITHIN: Duration = Duration::from_secs(60 * 60);
 const COMPILE_WITHIN: Duration = Duration::from_secs(10 * 60);
-/// What nodes run the compiler as.
-const NODE_TARGET: &str = "wasm32-wasip1";
 
 /// Compile a WebAssembly program for nodes, or the compiler that nodes can run themselves
 #[derive(clap::Args, Debug)]
@@ -49,42 +49,42 @@ pub fn program(module: &Path, output: &Path) -> anyhow::Result<Compiled> {
     static COMPILER: OnceLock<PathBuf> = OnceLock::new();
     let compiler = match COMPILER.get() {
         Some(compiler) => compiler,
-        None => build(&[]).map(|it| COMPILER.get_or_init(|| it.join("debug/rayos-compiler")))?,
+        None => build(host_build("dev"))
+            .map(|it| COMPILER.get_or_init(|| it.join("debug/rayos-compiler")))?,
     };
     compile(compiler, module, output, "native")
 }
 
 /// Builds the compiler that nodes run.
 pub fn compiler() -> anyhow::Result<Compiled> {
-    let target = build(&["--release"])?;
-    let module = build(&["--release", "--target", NODE_TARGET])?;
-    let module = module.join(format!("{NODE_TARGET}/release/rayos-compiler.wasm"));
+    doctor::provide(&[Purpose::Programs])?;
+    build(Wasi::prepare()?.cargo_build())?;
+    let target = build(host_build("release"))?;
+    let module = target
+        .join(wasi::TARGET)
+        .join("release/rayos-compiler.wasm");
     let output = target.join("compiler.bin");
     let compiler = target.join("release/rayos-compiler");
     compile(&compiler, &module, &output, "compiler")
 }
 
+fn host_build(profile: &str) -> Command {
+    let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
+    cargo.args(["build", "--profile", profile]);
+    cargo
+}
+
 /// Builds the compiler if its sources have changed; answers where to find it.
-fn build(options: &[&str]) -> anyhow::Result<PathBuf> {
+fn build(mut cargo: Command) -> anyhow::Result<PathBuf> {
     let target = workspace::target().join("compiler");
-    let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
-    let mut cargo = Command::new(cargo);
     cargo
         .current_dir(workspace::root().join("crates/compiler"))
-        .args(["build", "--locked"])
-        .args(options)
+        .arg("--locked")
         .env("CARGO_TARGET_DIR", &target);
     let status = process::run(&mut cargo, Deadline::after(BUILD_WITHIN))?;
     if !status.success() {
-        let advice = match options.contains(&NODE_TARGET) {
-            true => "; rustup target add wasm32-wasip1 installs what it needs",
-            false => "",
-        };
-        let reason = format!(
-            "the compiler does not build ({}){advice}",
-            process::describe(status)
-        );
-        return Err(Unusable(reason).into());
+        let ending = process::describe(status);
+        return Err(Unusable(format!("the compiler does not build ({ending})")).into());
     }
     Ok(target)
 }

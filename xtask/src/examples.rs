@@ -9,6 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, bail, ensure};
 
 use crate::deadline::Deadline;
+use crate::toolchain::wasi::Wasi;
 use crate::{process, workspace};
 
 const WITHIN: Duration = Duration::from_secs(15 * 60);
@@ -28,8 +29,8 @@ pub fn build(source: &str, directory: &Path) -> anyhow::Result<PathBuf> {
         ),
         Some("ts") => tool(assemblyscript()?, "--runtime stub --use abort="),
         Some("rs") => tool(
-            "rustc".into(),
-            "--edition 2024 --target wasm32-wasip1 -O -Cstrip=symbols -Clink-arg=-zstack-size=65536",
+            Wasi::prepare()?.rustc(),
+            "--edition 2024 -O -Cstrip=symbols -Clink-arg=-zstack-size=65536",
         ),
         _ => bail!("no compiler is known for {source}"),
     };
@@ -48,25 +49,25 @@ pub fn c_compiler() -> anyhow::Result<Command> {
     ))
 }
 
-fn tool(program: PathBuf, options: &str) -> Command {
-    let mut command = Command::new(program);
-    let cache = workspace::cache().join("zig");
+fn tool(mut command: Command, options: &str) -> Command {
     command.args(options.split(' '));
-    command.envs(["ZIG_GLOBAL_CACHE_DIR", "ZIG_LOCAL_CACHE_DIR"].map(|name| (name, &cache)));
     command
 }
 
-fn zig() -> anyhow::Result<PathBuf> {
-    Ok(python_package(ZIG)?.join("ziglang/zig"))
+fn zig() -> anyhow::Result<Command> {
+    let mut zig = Command::new(python_package(ZIG)?.join("ziglang/zig"));
+    let cache = workspace::cache().join("zig");
+    zig.envs(["ZIG_GLOBAL_CACHE_DIR", "ZIG_LOCAL_CACHE_DIR"].map(|name| (name, &cache)));
+    Ok(zig)
 }
 
-fn assemblyscript() -> anyhow::Result<PathBuf> {
+fn assemblyscript() -> anyhow::Result<Command> {
     let directory = install(
         "npm",
         &["--no-audit", "--no-fund", "--prefix"],
         ASSEMBLYSCRIPT,
     )?;
-    Ok(directory.join("node_modules/.bin/asc"))
+    Ok(Command::new(directory.join("node_modules/.bin/asc")))
 }
 
 /// The directory with a package's files.

@@ -7,6 +7,8 @@
 //!
 //! A compiler builds only the core library of its own version, so compiler, cargo and source are always taken together.
 
+pub mod wasi;
+
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::process::Command;

@@ -28,10 +28,9 @@ const LOOK_EVERY: Duration = Duration::from_millis(100);
 pub struct Options {}
 
 pub fn command(_: &Options) -> anyhow::Result<ExitCode> {
-    doctor::provide(&[Purpose::Build, Purpose::Run])?;
+    doctor::provide(&[Purpose::Build, Purpose::Run, Purpose::Programs])?;
     let scratch = Scratch::new()?;
-    let program = examples::build("examples/web.rs", scratch.path());
-    let program = program.context("the shop needs `rustup target add wasm32-wasip1`")?;
+    let program = examples::build("examples/web.rs", scratch.path())?;
     kernel::ensure(Build::Release)?;
     let _cluster = show(std::fs::read(program)?)?;
     if io::stdin().is_terminal() {

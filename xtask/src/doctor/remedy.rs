@@ -119,24 +119,27 @@ impl System {
     }
 
     pub fn bare_metal_toolchain(&self) -> Remedy {
-        let packages = if self.is_debian_12 {
-            DEBIAN_TOOLCHAIN
-        } else {
-            &[]
-        };
+        self.target(toolchain::TARGET, DEBIAN_TOOLCHAIN)
+    }
+
+    pub fn wasi_toolchain(&self) -> Remedy {
+        let packages = [DEBIAN_TOOLCHAIN, &["wasi-libc"]].concat();
+        self.target(toolchain::wasi::TARGET, &packages)
+    }
+
+    /// A target of the active toolchain, or the packages with which Debian's compiler builds its libraries.
+    fn target(&self, name: &str, packages: &[&'static str]) -> Remedy {
+        let packages = if self.is_debian_12 { packages } else { &[] };
         if self.is_active_rustups {
-            let arguments = ["target", "add", toolchain::TARGET]
-                .map(String::from)
-                .to_vec();
             Remedy::Rustup {
-                arguments,
+                arguments: ["target", "add", name].map(String::from).to_vec(),
                 or_packages: packages.to_vec(),
             }
         } else if self.is_debian_12 {
             self.packages(packages)
         } else {
             Remedy::Advice(
-                "install rustup (https://rustup.rs), then `rustup target add x86_64-unknown-none`",
+                "install rustup (https://rustup.rs), then run `cargo xtask doctor --install`",
             )
         }
     }

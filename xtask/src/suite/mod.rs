@@ -38,7 +38,11 @@ pub struct Options {
 pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
     let started = Instant::now();
     if !options.host_only {
-        doctor::provide(&[Purpose::Tests])?;
+        let purposes: &[Purpose] = match options.long {
+            true => &[Purpose::Tests, Purpose::Programs],
+            false => &[Purpose::Tests],
+        };
+        doctor::provide(purposes)?;
     }
     let mut tally = Tally::default();
 

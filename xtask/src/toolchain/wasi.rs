@@ -1,0 +1,128 @@
+//! Compiles Rust for WASI preview 1, also where rustup cannot add that target.
+//!
+//! Debian's compiler then builds the standard library from its source, once, and links with Debian's `wasi-libc`.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::Context;
+
+use super::{
+    Compiler, Environment, active_compiler, clean, debian_compiler, linkers_on_path, short,
+};
+use crate::examples::succeed;
+use crate::outcome::Unusable;
+use crate::workspace::{self, Scratch};
+
+pub const TARGET: &str = "wasm32-wasip1";
+const LIBC: &str = "/usr/lib/wasm32-wasi";
+const MISSING: &str = "Rust for WASI is missing; run `rustup target add wasm32-wasip1`, or on Debian \
+    `cargo xtask doctor --install`";
+
+/// A compiler with the options that it needs for the target.
+pub struct Wasi {
+    compiler: Compiler,
+    environment: Environment,
+    options: Vec<String>,
+}
+
+/// Whether `Wasi::prepare` has what it needs, and the compiler's version.
+pub fn available() -> Option<String> {
+    let compiler = installed().or_else(|| Some(debians()?.0))?;
+    Some(short(&compiler.version).to_string())
+}
+
+fn installed() -> Option<Compiler> {
+    let active = active_compiler().ok();
+    active.filter(|it| libraries(&it.sysroot).is_dir())
+}
+
+/// The compiler and the linker.
+fn debians() -> Option<(Compiler, PathBuf)> {
+    let compiler = debian_compiler().ok().filter(Compiler::has_source)?;
+    // LLVM's linker is the same program for all formats, and takes the format from its name.
+    let linker = fs::canonicalize(linkers_on_path().first()?).ok()?;
+    let linker = linker.with_file_name("wasm-ld");
+    (linker.exists() && Path::new(LIBC).is_dir()).then_some((compiler, linker))
+}
+
+fn libraries(sysroot: &Path) -> PathBuf {
+    sysroot.join("lib/rustlib").join(TARGET).join("lib")
+}
+
+impl Wasi {
+    pub fn prepare() -> anyhow::Result<Self> {
+        if let Some(compiler) = installed() {
+            return Ok(Self {
+                compiler,
+                environment: Environment::Active,
+                options: Vec::new(),
+            });
+        }
+        let (compiler, linker) = debians().ok_or(Unusable(MISSING.to_string()))?;
+        let name = format!("wasi-sysroot-{}", short(&compiler.version));
+        let mut wasi = Self {
+            compiler,
+            environment: Environment::Debian,
+            options: Vec::new(),
+        };
+        let sysroot = workspace::cached(&name, |sysroot| wasi.build_library(sysroot))?;
+        wasi.options = vec![
+            format!("--sysroot={}", sysroot.display()),
+            format!("-Clinker={}", linker.display()),
+        ];
+        Ok(wasi)
+    }
+
+    pub fn rustc(&self) -> Command {
+        let mut rustc = self.command(&self.compiler.rustc);
+        rustc.args(["--target", TARGET]).args(&self.options);
+        rustc
+    }
+
+    pub fn cargo_build(&self) -> Command {
+        let mut cargo = self.command(&self.compiler.cargo);
+        cargo
+            .env("RUSTC", &self.compiler.rustc)
+            .env("CARGO_ENCODED_RUSTFLAGS", self.options.join("\x1f"))
+            .args(["build", "--release", "--target", TARGET]);
+        cargo
+    }
+
+    fn command(&self, program: &Path) -> Command {
+        let mut command = Command::new(program);
+        clean(&mut command);
+        self.environment.apply(&mut command);
+        command
+    }
+
+    fn build_library(&self, sysroot: &Path) -> anyhow::Result<()> {
+        eprintln!("building Rust's standard library for {TARGET}; this takes a minute, once");
+        let scratch = Scratch::new()?;
+        let manifest =
+            "[package]\nname = 'empty'\nedition = '2024'\n[lib]\npath = 'lib.rs'\n[workspace]\n";
+        fs::write(scratch.path().join("Cargo.toml"), manifest)?;
+        fs::write(scratch.path().join("lib.rs"), "")?;
+        let mut cargo = self.cargo_build();
+        cargo
+            .current_dir(scratch.path())
+            .env("RUSTC_BOOTSTRAP", "1");
+        succeed(cargo.args(["-Zbuild-std=std,panic_abort", "--target-dir", "."]))?;
+
+        let libraries = libraries(sysroot);
+        let built = scratch.path().join(TARGET).join("release/deps");
+        copy_files(&built, &libraries)?;
+        copy_files(Path::new(LIBC), &libraries.join("self-contained"))
+    }
+}
+
+fn copy_files(from: &Path, to: &Path) -> anyhow::Result<()> {
+    fs::create_dir_all(to)?;
+    for entry in fs::read_dir(from)? {
+        let entry = entry?;
+        fs::copy(entry.path(), to.join(entry.file_name()))
+            .with_context(|| format!("cannot copy {}", entry.path().display()))?;
+    }
+    Ok(())
+}
