@@ -120,6 +120,19 @@ def command_line(folder):
     s3cmd("rb", "--recursive", "--force", "s3://files")
 
 
+def beside_strangers(bucket):
+    """Requests that stall in their head or their body must give way; the node counts those that did."""
+    stalled = [b"GET / HT", b"PUT /a/b HTTP/1.1\r\nContent-Length: 9\r\n\r\n"] * 64
+    strangers = [socket.create_connection(("127.0.0.1", PORT), 20) for _ in stalled]
+    for stranger, request in zip(strangers, stalled):
+        stranger.sendall(request)
+    began = time.monotonic()
+    s3.head_bucket(**bucket)
+    print(f"beside {len(strangers)} stalled requests, one took {time.monotonic() - began:.2f} s")
+    for stranger in strangers:
+        stranger.close()
+
+
 def ordinary():
     for request, status in [(b"GET / HTTP/1.1\r\n\r\n", b"403"), (b"\xff\r\n\r\n", b"400"), (b"G" * 8192, b"400")]:
         with socket.create_connection(("127.0.0.1", PORT), 20) as stranger:
@@ -130,6 +143,7 @@ def ordinary():
     s3.create_bucket(**bucket)
     assert "photos" in [it["Name"] for it in s3.list_buckets()["Buckets"]]
     multipart(bucket, objects(bucket))
+    beside_strangers(bucket)
     listings(bucket)
     s3.delete_bucket(**bucket)
     refused("404", s3.head_bucket, **bucket)

@@ -153,6 +153,8 @@ impl Site {
 fn stock_clients_work_and_objects_outlive_a_flipped_bit_and_a_node() -> Result<()> {
     let mut site = Site::with_objects(3, 4)?;
     site.client(2, "ordinary")?;
+    let status = site.ask(2, "diststore status")?;
+    ensure!(status.number("this node", "s3_evicted")? > 0);
     site.flip(3, b"marked object")?;
     site.ask(3, "diststore scrub")?;
     site.cluster.crash(1)?;

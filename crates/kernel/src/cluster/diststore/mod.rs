@@ -70,5 +70,7 @@ counters! {
         s3_requests,
         /// S3 requests that were answered with an error.
         s3_errors,
+        /// Stalled S3 connections without a valid signature that were closed to make room.
+        s3_evicted,
     }
 }

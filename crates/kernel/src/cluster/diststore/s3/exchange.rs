@@ -84,14 +84,19 @@ impl Exchange {
                     8 * HEAD_BYTES_MAX,
                 );
             }
-            (left == 0 || socket.has_ended).then_some(())
+            socket.is_stalled = left > 0 && !socket.has_ended;
+            (!socket.is_stalled).then_some(())
         };
         self.node.until(deadline, drain).await;
         self.keeps_alive()
     }
 
     fn keeps_alive(&self) -> bool {
-        self.request.keeps_alive && self.unread == 0
+        self.request.keeps_alive && self.unread == 0 && self.socket.borrow().is_signed
+    }
+
+    pub fn on_signed(&self) {
+        self.socket.borrow_mut().is_signed = true;
     }
 
     /// Takes as many bytes as `find` says, once it does.
@@ -103,9 +108,10 @@ impl Exchange {
     ) -> Handled<Vec<u8>> {
         self.socket.borrow_mut().wanted = wanted;
         let found = self.node.until(self.node.now() + patience, || {
-            let socket = self.socket.borrow();
+            let mut socket = self.socket.borrow_mut();
             let count = find(&socket.input).or((socket.input.len() >= wanted).then_some(wanted));
-            (count.is_some() || socket.has_ended).then_some(count)
+            socket.is_stalled = count.is_none() && !socket.has_ended;
+            (!socket.is_stalled).then_some(count)
         });
         let count = found.await.flatten().ok_or(TIMEOUT)?;
         let mut socket = self.socket.borrow_mut();

@@ -74,6 +74,7 @@ impl Exchange {
             .look_up(move |it| super::catalog::get::<alloc::string::String>(it, &field))
             .await?;
         signed.check(request, &secret.ok_or(StoreError::NoAccessKey)?)?;
+        self.on_signed();
         let is_known =
             |name: &str| name.starts_with("X-Amz-") || PARAMETERS.split(' ').any(|it| it == name);
         let is_refused = |name: &str| REFUSED_HEADERS.iter().any(|it| name.starts_with(it));

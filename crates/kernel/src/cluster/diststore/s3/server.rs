@@ -1,4 +1,6 @@
 //! Moves bytes between TCP and the tasks that answer S3 requests.
+//!
+//! A client that has shown no valid signature keeps its place only while it makes progress, or nobody else wants it.
 
 use super::exchange::Exchange;
 use crate::cluster::diststore::S3_REQUESTS_MAX;
@@ -24,6 +26,10 @@ pub struct Socket {
     /// No more input comes.
     pub has_ended: bool,
     pub is_gone: bool,
+    /// The task has seen all of this, and waits for the client.
+    pub is_stalled: bool,
+    /// A request on this connection had a valid signature.
+    pub is_signed: bool,
 }
 
 struct Connection {
@@ -41,12 +47,7 @@ pub struct Server {
 impl Socket {
     /// Says whether the task has something new.
     fn pump(&mut self, stream: StreamId, streams: &mut dyn Streams) -> bool {
-        let before = (
-            self.input.len(),
-            self.output.len(),
-            self.has_ended,
-            self.is_gone,
-        );
+        let before = self.progress();
         while self.input.len() < self.wanted
             && let bytes @ [_, ..] = streams.readable(stream)
         {
@@ -65,13 +66,30 @@ impl Socket {
         self.is_gone = streams.state(stream) == StreamState::Gone;
         self.has_ended =
             streams.state(stream) != StreamState::Open && streams.readable(stream).is_empty();
-        before
-            != (
-                self.input.len(),
-                self.output.len(),
-                self.has_ended,
-                self.is_gone,
-            )
+        let has_news = before != self.progress();
+        self.is_stalled &= !has_news;
+        has_news
+    }
+
+    fn progress(&self) -> (usize, usize, bool, bool) {
+        let (input, output) = (self.input.len(), self.output.len());
+        (input, output, self.has_ended, self.is_gone)
+    }
+
+    fn gives_way(&self) -> bool {
+        self.is_stalled && !self.is_signed
+    }
+}
+
+impl Connection {
+    /// Its task ends at its next turn, as if the client had left.
+    fn evict(self, node: &Node, streams: &mut dyn Streams) {
+        streams.abort(self.stream);
+        streams.release(self.stream);
+        let (mut socket, mut state) = (self.socket.borrow_mut(), node.state());
+        (socket.has_ended, socket.is_gone) = (true, true);
+        state.counters.s3_evicted += 1;
+        state.has_news = true;
     }
 }
 
@@ -93,9 +111,20 @@ impl Server {
             }
             end.is_none()
         });
-        while self.connections.len() < S3_REQUESTS_MAX.min(spare_bytes / REQUEST_BYTES)
-            && let Some(stream) = streams.accept(PORT)
-        {
+        let places = S3_REQUESTS_MAX.min(spare_bytes / REQUEST_BYTES);
+        loop {
+            let is_full = self.connections.len() >= places;
+            let mut sockets = self.connections.iter().map(|it| it.socket.borrow());
+            let stalled = sockets.position(|it| is_full && it.gives_way());
+            if is_full && stalled.is_none() {
+                return;
+            }
+            let Some(stream) = streams.accept(PORT) else {
+                return;
+            };
+            if let Some(index) = stalled {
+                self.connections.remove(index).evict(node, streams);
+            }
             streams.set_no_delay(stream);
             let socket = Rc::<RefCell<Socket>>::default();
             let own = socket.clone();
