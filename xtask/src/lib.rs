@@ -8,6 +8,7 @@ pub mod deadline;
 pub mod delegate;
 pub mod demo;
 pub mod doctor;
+pub mod drill;
 pub mod examples;
 pub mod exec;
 pub mod flash;

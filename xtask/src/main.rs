@@ -4,8 +4,8 @@ use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 use xtask::{
-    attest, bench, cluster, compile, delegate, demo, doctor, exec, flash, guest, image, kernel,
-    migratable, outcome, run, sim, suite,
+    attest, bench, cluster, compile, delegate, demo, doctor, drill, exec, flash, guest, image,
+    kernel, migratable, outcome, run, sim, suite,
 };
 
 #[derive(Parser)]
@@ -34,6 +34,9 @@ enum Task {
     Bench(bench::Options),
     Doctor(doctor::Options),
     Sim(sim::Options),
+    Drill(drill::Options),
+    /// Train the models that predict failures, on simulated runs
+    Train,
     Flash(flash::Options),
     Image(image::Options),
     Kernel(kernel::Options),
@@ -58,6 +61,8 @@ fn main() -> ExitCode {
         Task::Attest(options) => attest::command(&options),
         Task::Exec(options) => exec::command(&options),
         Task::Sim(options) => sim::command(&options),
+        Task::Drill(options) => drill::command(&options),
+        Task::Train => drill::train(),
         Task::Flash(options) => flash::command(&options),
         Task::Image(options) => image::command(&options),
         Task::Kernel(options) => kernel::command(&options),

@@ -15,6 +15,7 @@ pub mod cluster;
 pub mod drivers;
 #[cfg(target_os = "none")]
 pub mod failure;
+pub mod foresight;
 pub mod kernel;
 pub mod memory;
 pub mod mesh;

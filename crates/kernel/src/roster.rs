@@ -35,6 +35,7 @@ pub static ROSTER: &[Entry] = &[
     observe::monitor::ENTRY,
     observe::optimize::ENTRY,
     observe::ENTRY,
+    crate::foresight::ENTRY,
 ];
 
 #[cfg(test)]

@@ -3,8 +3,10 @@
 mod asking;
 pub mod dhcp;
 mod disk;
+pub mod drill;
 pub mod framed;
 mod frames;
+mod hardware;
 pub mod history;
 mod host;
 pub mod hostile;

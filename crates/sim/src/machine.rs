@@ -1,6 +1,7 @@
 //! A machine that is only numbers: what a kernel sees on the host.
 
 use crate::disk::{DiskSettings, SimDisk};
+use crate::hardware::Hardware;
 use crate::segment::{Segment, SegmentPort};
 use crate::tpm::{SimTpm, TpmSettings};
 use crate::wire::Wire;
@@ -20,11 +21,15 @@ use rayos_kernel::base::machine::{
 };
 use rayos_kernel::base::network_port::NetworkPort;
 use rayos_kernel::base::prng::Prng;
+use rayos_kernel::base::sensors::Sensors;
 use rayos_kernel::base::time::{Clock, Duration, Instant};
 use rayos_kernel::base::token::{self, Token};
 use rayos_kernel::base::tpm::TpmPort;
 use rayos_kernel::base::trace::Trace;
 use rayos_kernel::base::wall_time::WallTime;
+use rayos_kernel::drivers::devices::ResetError;
+use rayos_kernel::drivers::devices::view::DevicesView;
+use rayos_kernel::drivers::pci::address::Address;
 use rayos_kernel::drivers::tpm::shut_down;
 use rayos_kernel::limits::STACK_BYTES;
 use rayos_kernel::memory::view::{MappingView, MemoryView, RangeView};
@@ -79,6 +84,7 @@ pub struct SimMachine {
     pub disks: Vec<SimDisk>,
     pub ports: Vec<SegmentPort>,
     pub tpm: Option<SimTpm>,
+    pub hardware: Hardware,
     workers: Workers,
     log: Box<Log>,
     trace: Box<Trace>,
@@ -112,6 +118,7 @@ impl SimMachine {
             disks: disks(&settings),
             ports: ports(&settings),
             tpm: tpm(&settings),
+            hardware: Hardware::default(),
             workers: Workers::new(settings.cores),
             log: Box::new(Log::new()),
             trace: Box::new(Trace::new()),
@@ -331,7 +338,7 @@ impl Machine for SimMachine {
 
     /// Its allocations come from the host and are not counted.
     fn heap_free_bytes(&self) -> u64 {
-        self.settings.memory_bytes / 8
+        (self.settings.memory_bytes / 8).saturating_sub(self.hardware.leaked_bytes)
     }
 
     fn memory(&self, view: &mut MemoryView) {
@@ -339,7 +346,7 @@ impl Machine for SimMachine {
         *view = MemoryView {
             total_bytes,
             free_bytes: total_bytes,
-            heap_bytes: self.heap_free_bytes(),
+            heap_bytes: total_bytes / 8,
             ..MemoryView::default()
         };
         let _ = view.ranges.push(RangeView {
@@ -374,6 +381,18 @@ impl Machine for SimMachine {
             stack_bytes: STACK_BYTES as u64,
             stack_high_water_bytes: 0,
         });
+    }
+
+    fn take_sensors(&mut self) -> Sensors {
+        self.hardware.sensors
+    }
+
+    fn devices(&self, view: &mut DevicesView) {
+        self.hardware.view(view);
+    }
+
+    fn reset_device(&mut self, address: Address) -> Result<(), ResetError> {
+        self.hardware.reset(address)
     }
 
     fn start_job(&mut self, job: Job) -> Result<(), Full> {

@@ -3,12 +3,13 @@
 use rayos_kernel::base::report::Report;
 use rayos_kernel::shell::render::{Face, Rendering};
 use rayos_kernel::storage::io::schedulers::Policy;
-use rayos_sim::operations;
 use rayos_sim::schedulers::{self, Workload};
+use rayos_sim::{drill, operations};
 use std::io::{self, Write};
 use std::process::ExitCode;
 
-const USAGE: &str = "usage: rayos-sim io [SCHEDULER|all] [WORKLOAD], rayos-sim operations, or rayos-sim schedule [FILE]";
+const USAGE: &str = "usage: rayos-sim io [SCHEDULER|all] [WORKLOAD], rayos-sim operations, rayos-sim schedule [FILE], \
+    rayos-sim drill short|long, rayos-sim train FILE, or rayos-sim series FILE PER_DAY ANOMALIES";
 
 fn main() -> ExitCode {
     let words: Vec<String> = std::env::args().skip(1).collect();
@@ -22,6 +23,14 @@ fn main() -> ExitCode {
                 Ok(report) => show(&report),
                 Err(why) => refuse(&format!("{file}: {why}")),
             };
+        }
+        ["drill", form] => return conclude(drill::report(form == "long")),
+        ["train", file] => return train(file),
+        ["series", file, per_day, anomalies] => {
+            let text = std::fs::read_to_string(file).map_err(|error| error.to_string());
+            let per_day = per_day.parse().unwrap_or(0);
+            let report = text.and_then(|text| drill::series::replay(&text, per_day, anomalies));
+            return conclude(report.map_err(|why| format!("{file}: {why}")));
         }
         ["io"] => ["all", "all"],
         ["io", policy] => [policy, "all"],
@@ -42,6 +51,18 @@ fn main() -> ExitCode {
         ));
     }
     show(&schedulers::compare(chosen, load))
+}
+
+fn train(file: &str) -> ExitCode {
+    let written = drill::detection::train().and_then(|text| {
+        print!("{text}");
+        std::fs::write(file, text).map_err(|error| format!("{file}: {error}"))
+    });
+    written.map_or_else(|why| refuse(&why), |()| ExitCode::SUCCESS)
+}
+
+fn conclude(report: Result<Report, String>) -> ExitCode {
+    report.map_or_else(|why| refuse(&why), |report| show(&report))
 }
 
 fn show(report: &Report) -> ExitCode {

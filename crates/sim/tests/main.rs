@@ -9,6 +9,7 @@ mod dhcp;
 mod dhcp_network;
 mod fabric;
 mod files;
+mod foresight;
 mod framed;
 mod gate;
 mod handler;

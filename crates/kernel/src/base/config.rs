@@ -6,6 +6,7 @@
 use crate::base::alert_rule::{Rule, RuleLine};
 use crate::base::digest::{Digest, parse_hex};
 use crate::base::fixed::{Text, Vec};
+use crate::base::foresight_settings::{ForesightSettings, Reserve, StrategySet};
 use crate::base::log::Levels;
 use crate::base::membership::{self, Membership};
 use crate::base::memory_settings::{self, CompressionLevel, MemorySettings, parse_overcommit};
@@ -102,6 +103,7 @@ pub struct Config {
     pub native: Vec<Digest, NATIVE_PROGRAMS_MAX>,
     /// The level of `optimize`.
     pub optimize: u8,
+    pub foresight: ForesightSettings,
     /// Are measurements collected for the history and for alerts?
     pub is_observed: bool,
     /// Are all requests traced, too, and all cores profiled all the time?
@@ -146,6 +148,7 @@ impl Config {
             compiler: None,
             native: Vec::new(),
             optimize: 1,
+            foresight: ForesightSettings::USUAL,
             is_observed: true,
             is_observed_fully: false,
             problems: Vec::new(),
@@ -183,6 +186,9 @@ impl Config {
         match key {
             "debug" => self.is_debug = parse_switch(value)?,
             "panic" => self.on_panic = parse_on_panic(value)?,
+            "foresight" => self.foresight.is_on = parse_on(value)?,
+            "reserve" => self.foresight.reserve = Reserve::parse(value)?,
+            "recover" => self.foresight.automatic = StrategySet::parse(value)?,
             "keymap" => self.keymap = parse_keymap(value)?,
             "heap" => self.memory.heap_bytes = Some(memory_settings::parse_heap(value)?),
             "heap-debug" => self.memory.heap_debug = memory_settings::parse_heap_debug(value)?,

@@ -23,6 +23,7 @@ pub mod entropy;
 pub mod entropy_pool;
 pub mod file_sink;
 pub mod fixed;
+pub mod foresight_settings;
 pub mod hash;
 pub mod histogram;
 pub mod input;
@@ -46,6 +47,7 @@ pub mod quantity;
 pub mod registers;
 #[macro_use]
 pub mod report;
+pub mod sensors;
 pub mod service;
 pub mod span;
 pub mod sparse;

@@ -30,6 +30,11 @@ impl Instant {
         self.0
     }
 
+    /// The next whole multiple of `step`.
+    pub const fn grid_after(self, step: Duration) -> Self {
+        Self((self.0 / step.0 + 1).saturating_mul(step.0))
+    }
+
     /// The time from `earlier` to this moment, zero when `earlier` is later.
     #[inline]
     pub const fn since(self, earlier: Self) -> Duration {

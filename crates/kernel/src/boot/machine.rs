@@ -22,6 +22,7 @@ use crate::base::machine::{
 use crate::base::metric::Usage;
 use crate::base::network_port::NetworkPort;
 use crate::base::profiler::Profiler;
+use crate::base::sensors::Sensors;
 use crate::base::time::{Clock, Instant};
 use crate::base::tpm::TpmPort;
 use crate::base::trace::Trace;
@@ -313,6 +314,10 @@ impl Machine for Metal {
 
     fn real_time(&self) -> Option<&'static dyn RealTimeCores> {
         Some(&sched::real_time::running::Cores)
+    }
+
+    fn take_sensors(&mut self) -> Sensors {
+        crate::arch::sensors::read()
     }
 
     fn take_power_button(&mut self) -> bool {

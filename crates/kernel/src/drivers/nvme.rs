@@ -6,6 +6,7 @@
 use super::controller::disk::{ANSWER_MILLIS, Command, Geometry, Pieces, Requests};
 use super::controller::{ControllerKind, Error, Host, PAGE_BYTES, Result, invalid, printable};
 use crate::base::disk::DiskOperation;
+use crate::base::time::{Duration, Instant};
 use crate::limits::{BLOCK_REQUEST_BYTES_MAX, BLOCK_REQUESTS_MAX, DISKS_MAX};
 use crate::memory::SharedMemory;
 use alloc::boxed::Box;
@@ -34,10 +35,12 @@ const ADMIN_COMPLETIONS: usize = 0x30;
 const DOORBELLS: usize = 0x1000;
 
 const CREATE_SUBMISSIONS: u8 = 0x01;
+const GET_LOG_PAGE: u8 = 0x02;
 const CREATE_COMPLETIONS: u8 = 0x05;
 const IDENTIFY: u8 = 0x06;
 const SET_FEATURES: u8 = 0x09;
 
+const HEALTH_EVERY: Duration = Duration::from_secs(10);
 const ADMIN_ENTRIES: usize = 32;
 const ENTRIES_MAX: usize = 256;
 /// The addresses of the pages of the largest command.
@@ -71,6 +74,38 @@ struct Namespace {
     id: u32,
     disk: Rc<Requests>,
     lists: SharedMemory,
+}
+
+/// Reads the SMART / Health Information log (5.14.1.2) now and then, without holding up requests.
+struct HealthLog {
+    page: SharedMemory,
+    /// `None` while the controller has the command, and for ever if it has refused it.
+    due: Option<Instant>,
+}
+
+impl HealthLog {
+    fn step(&mut self, admin: &mut Queues<'_>) {
+        let host = admin.host;
+        if self.due.take_if(|due| *due <= host.now.get()).is_some() {
+            admin.submit(&Submission {
+                opcode: GET_LOG_PAGE,
+                namespace: u32::MAX,
+                data: [self.page.device_address(), 0],
+                // Log 2, 128 words.
+                argument: 127 << 16 | 2,
+                ..Submission::default()
+            });
+            admin.ring();
+        } else if self.due.is_none()
+            && let Some((_, status)) = admin.take_completion()
+        {
+            admin.ring();
+            let (is_critical, used) = (self.page.read_u8(0) != 0, self.page.read_u8(5));
+            let wear = if is_critical { 100 } else { used };
+            host.wear_percent.set((status == 0).then_some(wear));
+            self.due = (status == 0).then(|| host.now.get() + HEALTH_EVERY);
+        }
+    }
 }
 
 async fn run(host: &Host) -> Result {
@@ -118,11 +153,16 @@ async fn run(host: &Host) -> Result {
         admin.ask(opcode, 0, address, argument).await?;
     }
     let namespaces = find_namespaces(&mut admin, entries - 1).await?;
+    let mut health = HealthLog {
+        page: host.allocate(PAGE_BYTES)?,
+        due: Some(Instant::ZERO),
+    };
     host.is_started.set(true);
 
     let mut pieces = Pieces::new();
     while !host.is_powering_off.get() {
         io.serve(&namespaces, &mut pieces)?;
+        health.step(&mut admin);
         host.turn().await;
     }
     host.write(CONFIGURATION, ENABLED | SHUT_DOWN);

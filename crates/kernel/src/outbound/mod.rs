@@ -189,6 +189,10 @@ impl Outbound {
         fetches.chain(others.into_iter().flatten()).min()
     }
 
+    pub fn forget_names(&mut self) {
+        self.resolver.flush();
+    }
+
     pub const fn resolver(&self) -> &Resolver {
         &self.resolver
     }

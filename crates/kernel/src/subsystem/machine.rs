@@ -17,6 +17,7 @@ use crate::base::machine::{
 use crate::base::metric::Usage;
 use crate::base::network_port::NetworkPort;
 use crate::base::profiler::Profiler;
+use crate::base::sensors::Sensors;
 use crate::base::time::{Clock, Instant};
 use crate::base::tpm::TpmPort;
 use crate::base::trace::Trace;
@@ -127,6 +128,9 @@ pub trait Machine: Any {
     fn real_time(&self) -> Option<&'static dyn RealTimeCores> {
         None
     }
+
+    /// What the processor reports about its condition.
+    fn take_sensors(&mut self) -> Sensors;
 
     /// Was the power button pressed since the last call?
     fn take_power_button(&mut self) -> bool {

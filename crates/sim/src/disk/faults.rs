@@ -24,6 +24,8 @@ pub struct DiskFaults {
     pub slower_by: Duration,
     /// After so many requests every second one fails; on the way there, ever more do.
     pub dying_after: u64,
+    /// Of a thousand requests, so many fail.
+    pub failing_per_mille: u64,
 }
 
 pub enum Fate {
@@ -74,7 +76,10 @@ impl Faults {
             }
         }
         let dying = faults.dying_after;
-        if dying > 0 && self.prng.below(2 * dying) < self.requests.min(dying) {
+        let failing = faults.failing_per_mille;
+        if dying > 0 && self.prng.below(2 * dying) < self.requests.min(dying)
+            || failing > 0 && self.prng.below(1000) < failing
+        {
             return Fate::Fails {
                 sector: sectors.start,
             };

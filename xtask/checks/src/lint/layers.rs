@@ -18,7 +18,7 @@ const FLOORS: [Floor; 12] = [
     Floor::closed("3", &["net", "storage", "security"]),
     Floor::closed("4", &["outbound", "cluster"]),
     Floor::closed("5", &["workloads", "mesh", "resilience", "certificates"]),
-    Floor::closed("6", &["observe"]),
+    Floor::closed("6", &["observe", "foresight"]),
     Floor::closed("7", &["api"]),
     Floor::closed("7b", &["roster"]),
     Floor::closed("7c", &["shell"]),

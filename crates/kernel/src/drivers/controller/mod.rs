@@ -78,6 +78,7 @@ pub struct Host {
     /// A network card that waits for its name.
     pub card: Cell<Option<card::Offer>>,
     pub is_link_up: Cell<bool>,
+    pub wear_percent: Cell<Option<u8>>,
     pub keys: RefCell<Queue<InputEvent, USB_KEY_EVENTS_MAX>>,
     /// Lines for the log, which the table takes after each poll.
     pub notes: RefCell<Vec<(Level, String)>>,

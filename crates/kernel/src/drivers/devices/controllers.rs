@@ -390,6 +390,7 @@ impl Devices {
         if !host.is_settled() {
             view.state = "starting";
         }
+        view.wear_percent = host.wear_percent.get();
         view.errors += host.unit_errors.get();
         if let ("", Some(error)) = (view.last_error, host.last_unit_error.get()) {
             view.last_error = error.field();

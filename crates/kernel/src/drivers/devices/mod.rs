@@ -347,6 +347,7 @@ impl Devices {
             errors: entry.errors,
             last_error: entry.last_error.map_or("", |error| error.field()),
             queues: fixed::Vec::new(),
+            wear_percent: None,
         };
         if let Some(slot) = slot {
             slot.driver.visit_queues(&mut |queue| {

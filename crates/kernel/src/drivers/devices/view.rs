@@ -60,6 +60,14 @@ pub struct DeviceView {
     /// The field of the last protocol error; empty if there was none.
     pub last_error: &'static str,
     pub queues: Vec<QueueView, DEVICE_QUEUES_SHOWN_MAX>,
+    /// From an NVMe controller's health log: how much of its life is used, or 100 after a critical warning.
+    pub wear_percent: Option<u8>,
+}
+
+impl DeviceView {
+    pub fn is_virtual_display(&self) -> bool {
+        self.what == "virtio display"
+    }
 }
 
 /// A device behind a controller.

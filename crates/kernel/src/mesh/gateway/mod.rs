@@ -70,7 +70,7 @@ pub struct Gateway {
     mirrors: Mirrors,
     names: NameServer,
     sessions: Sessions<Session>,
-    idle: Idle,
+    pub(crate) idle: Idle,
     http2: Http2,
     ports: ServicePorts,
     is_open: bool,

@@ -81,6 +81,10 @@ impl Cache {
             .count()
     }
 
+    pub fn flush(&mut self) {
+        self.entries.retain(|_| false);
+    }
+
     pub fn usage(&self) -> Usage {
         self.entries.level("DNS_CACHE_MAX").ring()
     }

@@ -163,6 +163,14 @@ impl Resolver {
         }
     }
 
+    pub fn cached(&self, now: Instant) -> usize {
+        self.cache.len(now)
+    }
+
+    pub fn flush(&mut self) {
+        self.cache.flush();
+    }
+
     pub fn visit_cache(&self, now: Instant, visit: &mut dyn FnMut(&CacheEntryView<'_>)) {
         self.cache.visit(now, visit);
     }

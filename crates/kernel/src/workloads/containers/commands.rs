@@ -280,8 +280,7 @@ pub async fn ended(cx: &mut Cx, name: &str) {
 fn restart(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
     let name = container(call, around)?.settings.name.clone();
     Ok(Then::wait(LIMIT, async move |mut cx| {
-        halt(&mut cx, &name).await;
-        begin(&mut cx, &name).await?;
+        Containers::restart(&mut cx, &name).await?;
         cx.say(format_args!("restarted {name}"));
         Ok(())
     }))

@@ -144,6 +144,8 @@ pub struct Container {
     pub has_run: bool,
     /// It came from `run`, and is not kept if it cannot start.
     pub is_on_trial: bool,
+    /// Recovery has paused it.
+    pub is_shed: bool,
 }
 
 impl Container {
@@ -183,6 +185,7 @@ impl Container {
             is_discarded: false,
             has_run: false,
             is_on_trial: false,
+            is_shed: false,
         }
     }
 
@@ -197,7 +200,7 @@ impl Container {
     }
 
     /// A core has given its program back.
-    pub fn on_slice(&mut self, now: Instant, slice: Slice) {
+    pub fn on_slice(&mut self, now: Instant, slice: Slice, halvings: u32) {
         let Slice {
             mut instance,
             turn,
@@ -214,7 +217,7 @@ impl Container {
         let has_printed = self.printed.take(&mut instance.world_mut().output);
         self.body = Body::Here(instance);
         // Whoever uses less than a whole core pauses after each slice.
-        let share = self.settings.cpu_percent;
+        let share = (self.settings.cpu_percent >> halvings).max(1);
         let pause = Duration::from_nanos(took.as_nanos() * (100 - share) / share);
         self.throttled_until = now + pause;
         self.due = match turn {
@@ -242,7 +245,7 @@ impl Container {
         self.due = None;
         self.starter = None;
         self.probes.cancel();
-        (self.checked, self.is_on_trial) = (None, false);
+        (self.checked, self.is_on_trial, self.is_shed) = (None, false, false);
         let is_wanted = match self.settings.restart {
             _ if self.state == State::Stopping => false,
             Restart::Never => false,
@@ -340,7 +343,7 @@ impl Container {
             State::Paused => self.state = State::Running,
             _ => return Err("the container is not paused"),
         }
-        self.due = Some(now);
+        (self.due, self.is_shed) = (Some(now), false);
         Ok(())
     }
 

@@ -92,20 +92,24 @@ fn prune(_: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Fail
 
 fn removing(names: Vec<ImageName>) -> Then {
     Then::wait(LIMIT, async move |mut cx| {
-        for name in names {
-            let removed = cx.with(|around, _| {
-                let containers = around.get_mut::<Containers>();
-                containers.memory.is_changed = true;
-                containers.images.remove(&name)
-            });
-            if let Some(image) = removed {
-                sweep(&mut cx, image.digest).await;
-                cx.say(format_args!("removed {name}"));
-            }
-        }
-        remembered(&mut cx).await;
+        remove_all(&mut cx, names).await;
         Ok(())
     })
+}
+
+pub async fn remove_all(cx: &mut Cx, names: Vec<ImageName>) {
+    for name in names {
+        let removed = cx.with(|around, _| {
+            let containers = around.get_mut::<Containers>();
+            containers.memory.is_changed = true;
+            containers.images.remove(&name)
+        });
+        if let Some(image) = removed {
+            sweep(cx, image.digest).await;
+            cx.say(format_args!("removed {name}"));
+        }
+    }
+    remembered(cx).await;
 }
 
 /// Removes a program's file if nobody needs it any more.

@@ -38,6 +38,7 @@ mod probing;
 pub mod program;
 mod pull;
 mod registry;
+mod restraint;
 mod rights;
 mod scheduled;
 mod secrets;
@@ -57,6 +58,7 @@ pub(super) use self::images::{FOLDER as IMAGE_FOLDER, path_of as image_path};
 pub(super) use self::migration::transit::Transit;
 pub(super) use self::options::OPTIONS;
 pub use self::registry::MANIFEST;
+pub use self::restraint::ProgramUse;
 pub use self::secrets::SECRET_BYTES_MAX;
 pub(super) use self::settings::{Restart, Settings};
 
@@ -150,6 +152,7 @@ pub struct Containers {
     memory_bytes: [usize; 2],
     /// Of the memory for compiled ones; above 100 while cold pages are compressed.
     pub(super) overcommit_percent: usize,
+    pub restraint: restraint::Restraint,
     counters: Counters,
 }
 
@@ -177,6 +180,7 @@ impl Containers {
                 (memory.free_bytes - memory.free_bytes / FREE_OVER_OTHERS) as usize,
             ],
             overcommit_percent: 100,
+            restraint: restraint::Restraint::default(),
             counters: Counters::default(),
         }
     }

@@ -59,6 +59,17 @@ impl Containers {
         )
     }
 
+    pub(super) fn prunable(&self) -> impl Iterator<Item = &ImageName> {
+        let is_pinned = |digest| {
+            self.images
+                .iter()
+                .any(|it| it.digest == digest && it.name.starts_with(PIN))
+        };
+        let is_free =
+            move |it: &&Image| !is_pinned(it.digest) && self.users(it.digest).next().is_none();
+        self.images.iter().filter(is_free).map(|it| &it.name)
+    }
+
     pub fn has_image(&self, digest: &Digest) -> bool {
         self.images.contains(digest)
     }

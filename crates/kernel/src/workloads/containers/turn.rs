@@ -130,6 +130,7 @@ impl Containers {
         let container = &mut self.all[index];
         let settings = &container.settings;
         container.reserved_bytes = settings.fit(program.memory_bytes(), free)?;
+        self.restraint.admit(container, around)?;
         let in_heap = if program.is_compiled() {
             0
         } else {
@@ -156,7 +157,7 @@ impl Containers {
                     let exchange = &mut slice.instance.world_mut().exchange;
                     self.counters.requests_answered += core::mem::take(&mut exchange.answered);
                     self.counters.requests_failed += core::mem::take(&mut exchange.failed);
-                    container.on_slice(now, slice);
+                    container.on_slice(now, slice, self.restraint.halvings);
                 }
                 Some(Err(_)) => {
                     container.body = Body::Gone;
@@ -382,7 +383,8 @@ impl Subsystem for Containers {
         let needs_short = |it: &Container| {
             it.lacks_volume || (it.settings.cpu_percent < 100 && matches!(it.body, Body::Away(_)))
         };
-        if around.jobs.pending() > 1 || self.all.iter().any(needs_short) {
+        let is_throttled = self.restraint.halvings > 0;
+        if is_throttled || around.jobs.pending() > 1 || self.all.iter().any(needs_short) {
             self.crowded_until = around.now() + CROWDED;
         }
         set_alone(around.now() >= self.crowded_until);

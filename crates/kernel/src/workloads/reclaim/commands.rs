@@ -174,13 +174,18 @@ fn frag(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failur
     Ok(())
 }
 
-fn defrag(_: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
+pub async fn defragment(cx: &mut Cx) -> Result<(), Failure> {
+    let shrink = control()?.shrink_heap;
+    cx.with(|around, _| around.start_job(ORDER, shrink))?
+        .await?;
+    pass(cx, &[Aim::Compact; DEFRAG_PASSES], "moved").await
+}
+
+fn defrag(_: &Call<'_>, _: &mut Around, _: &mut Report) -> Result<Then, Failure> {
     let control = control()?;
     let before = (control.fragmentation)();
-    let shrunk = around.start_job(ORDER, control.shrink_heap)?;
     Ok(Then::wait(PASS_LIMIT, async move |mut cx| {
-        shrunk.await?;
-        pass(&mut cx, &[Aim::Compact; DEFRAG_PASSES], "moved").await?;
+        defragment(&mut cx).await?;
         cx.show(|report| {
             show(report, "before", before);
             show(report, "after", (control.fragmentation)());

@@ -6,6 +6,8 @@
 mod commands;
 mod policy;
 
+pub use self::commands::defragment;
+
 use self::policy::Policy;
 use super::containers::Containers;
 use super::guests::Guests;

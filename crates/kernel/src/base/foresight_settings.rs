@@ -1,0 +1,136 @@
+//! The settings of forecasts and of recovery.
+
+/// How much of the forecast growth is kept free.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Reserve {
+    None,
+    Conservative,
+    Balanced,
+    Aggressive,
+}
+
+impl Reserve {
+    const ALL: [Self; 4] = [
+        Self::None,
+        Self::Conservative,
+        Self::Balanced,
+        Self::Aggressive,
+    ];
+    pub const NAMES: [&str; 4] = ["none", "conservative", "balanced", "aggressive"];
+
+    pub fn parse(name: &str) -> Result<Self, &'static str> {
+        let index = Self::NAMES.iter().position(|it| *it == name);
+        Ok(Self::ALL[index.ok_or("must be none, conservative, balanced or aggressive")?])
+    }
+
+    pub const fn percent(self) -> u64 {
+        [0, 100, 115, 150][self as usize]
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Strategy {
+    Defragment,
+    FlushCaches,
+    Throttle,
+    Degrade,
+    ShedLoad,
+    ResetNetwork,
+    ResetDisplay,
+    RestartDriver,
+    CleanStorage,
+    RestartContainer,
+    Reboot,
+    Shutdown,
+}
+
+impl Strategy {
+    pub const ALL: [Self; 12] = [
+        Self::Defragment,
+        Self::FlushCaches,
+        Self::Throttle,
+        Self::Degrade,
+        Self::ShedLoad,
+        Self::ResetNetwork,
+        Self::ResetDisplay,
+        Self::RestartDriver,
+        Self::CleanStorage,
+        Self::RestartContainer,
+        Self::Reboot,
+        Self::Shutdown,
+    ];
+    pub const NAMES: [&str; 12] = [
+        "defragment",
+        "flush-caches",
+        "throttle",
+        "degrade",
+        "shed-load",
+        "reset-network",
+        "reset-display",
+        "restart-driver",
+        "clean-storage",
+        "restart-container",
+        "reboot",
+        "shutdown",
+    ];
+
+    pub fn parse(name: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|it| it.name() == name)
+    }
+
+    pub const fn name(self) -> &'static str {
+        Self::NAMES[self as usize]
+    }
+
+    /// Does it leave all programs running, all connections open and all data in place?
+    pub const fn is_safe(self) -> bool {
+        self as u8 <= Self::Degrade as u8
+    }
+
+    pub const fn ends_the_node(self) -> bool {
+        matches!(self, Self::Reboot | Self::Shutdown)
+    }
+}
+
+/// Those that may run without being asked for.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct StrategySet(u16);
+
+impl StrategySet {
+    pub const NONE: Self = Self(0);
+
+    /// `off`, or names with commas between them, of which `safe` and `all` stand for several.
+    pub fn parse(list: &str) -> Result<Self, &'static str> {
+        let mut set = Self::NONE;
+        for word in list.split(',').filter(|_| list != "off") {
+            let is_meant = |it: &Strategy| {
+                word == it.name() || word == "all" || word == "safe" && it.is_safe()
+            };
+            let meant = Strategy::ALL.into_iter().filter(is_meant);
+            match meant.fold(0, |bits, it| bits | 1 << it as u8) {
+                0 => return Err("must be off, safe, all, or names from recover strategies"),
+                bits => set.0 |= bits,
+            }
+        }
+        Ok(set)
+    }
+
+    pub const fn has(self, strategy: Strategy) -> bool {
+        self.0 & 1 << strategy as u8 != 0
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct ForesightSettings {
+    pub is_on: bool,
+    pub reserve: Reserve,
+    pub automatic: StrategySet,
+}
+
+impl ForesightSettings {
+    pub const USUAL: Self = Self {
+        is_on: true,
+        reserve: Reserve::None,
+        automatic: StrategySet::NONE,
+    };
+}

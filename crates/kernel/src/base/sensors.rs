@@ -1,0 +1,52 @@
+//! What hardware reports about its own condition.
+
+/// `None` where the processor has no such register.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Sensors {
+    /// Corrected machine-check errors since the last reading.
+    pub corrected_errors: Option<u64>,
+    /// Degrees Celsius below the temperature at which the processor throttles; 0 while it does.
+    pub heat_margin: Option<u8>,
+}
+
+/// The corrected errors that `IA32_MCi_STATUS` holds (Intel SDM 3B, 17.3.2.2).
+pub const fn corrected_errors(status: u64, has_counter: bool) -> u64 {
+    let (is_valid, has_overflowed) = (status >> 63 != 0, status >> 62 & 1 != 0);
+    let (is_uncorrected, counted) = (status >> 61 & 1 != 0, status >> 38 & 0x7fff);
+    match is_valid && !is_uncorrected {
+        false => 0,
+        true if has_counter && counted > 0 => counted,
+        true => 1 + has_overflowed as u64,
+    }
+}
+
+/// The margin that `IA32_THERM_STATUS` holds (Intel SDM 3B, 16.8.5.2).
+pub fn heat_margin(status: u64) -> Option<u8> {
+    let (is_valid, is_throttling) = (status >> 31 & 1 != 0, status & 1 != 0);
+    is_valid.then_some(if is_throttling {
+        0
+    } else {
+        (status >> 16 & 0x7f) as u8
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_valid_and_corrected_errors_count() {
+        assert_eq!(corrected_errors(0x1000_0000_0000_009f, true), 0);
+        assert_eq!(corrected_errors(0xb000_0000_0000_009f, true), 0);
+        assert_eq!(corrected_errors(0x9000_0000_0000_009f, true), 1);
+        assert_eq!(corrected_errors(0xd000_0140_0000_009f, true), 5);
+        assert_eq!(corrected_errors(0xd000_0140_0000_009f, false), 2);
+    }
+
+    #[test]
+    fn a_processor_that_throttles_has_no_margin() {
+        assert_eq!(heat_margin(0x8837_0000), Some(55));
+        assert_eq!(heat_margin(0x8802_0001), Some(0));
+        assert_eq!(heat_margin(0x0837_0000), None);
+    }
+}

@@ -1,0 +1,94 @@
+//! Real trouble on purpose: takes the node's spare memory, or fills its files, a piece with each sample.
+
+use crate::base::time::Duration;
+use crate::foresight::{PERIOD, Running};
+use crate::memory::control::control;
+use crate::storage::Storage;
+use crate::storage::commands::files;
+use crate::storage::files::Act;
+use crate::subsystem::{Around, Cx, Failure};
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+const BLOCK_BYTES: usize = 64 << 10;
+/// So that no tick takes long, and no file much memory.
+const MEMORY_STEP_MAX: u64 = 128 << 20;
+const FILE_STEP_MAX: u64 = 1 << 20;
+pub const FILE_LIMIT: Duration = Duration::from_secs(60);
+
+#[derive(Default)]
+pub struct Injection {
+    /// Bytes for each sample; 0 while that trouble is off.
+    memory_step: u64,
+    file_step: u64,
+    blocks: Vec<Vec<u8>>,
+    /// Files that may have been written.
+    files: u64,
+    writing: Option<Running>,
+}
+
+impl Injection {
+    /// Both answer the bytes that they take in a second.
+    pub fn fill_memory(&mut self, around: &Around, seconds: u64) -> Result<u64, &'static str> {
+        control()?;
+        self.memory_step = step(around.spare_bytes() as u64, seconds).min(MEMORY_STEP_MAX);
+        Ok(self.memory_step * 1000 / PERIOD.as_millis())
+    }
+
+    pub fn fill_files(&mut self, around: &Around, seconds: u64) -> Result<u64, &'static str> {
+        let free =
+            free_file_bytes(around).ok_or("no disk is formatted for RayOS; see storage format")?;
+        self.file_step = step(free, seconds).min(FILE_STEP_MAX);
+        Ok(self.file_step * 1000 / PERIOD.as_millis())
+    }
+
+    pub fn step(&mut self, around: &mut Around) {
+        for _ in 0..self.memory_step.div_ceil(BLOCK_BYTES as u64) {
+            let mut block = Vec::new();
+            let has_room = around.spare_bytes() > 0 && self.blocks.try_reserve(1).is_ok();
+            if !has_room || block.try_reserve_exact(BLOCK_BYTES).is_err() {
+                break;
+            }
+            self.blocks.push(block);
+        }
+        if self.file_step == 0 || self.writing.as_ref().is_some_and(|it| !it.has_come()) {
+            return;
+        }
+        let free = free_file_bytes(around).unwrap_or(0);
+        let bytes = (self.file_step.min(free) as usize).min(around.spare_bytes() / 2);
+        if bytes > 0 {
+            let path = path(self.files);
+            self.files += 1;
+            self.writing = Some(around.start_task(FILE_LIMIT, async move |mut cx| {
+                files::write_whole(&mut cx, &path, &alloc::vec![0; bytes]).await
+            }));
+        }
+    }
+
+    /// Gives everything back.
+    pub async fn undo(self, cx: &mut Cx) -> Result<(), Failure> {
+        drop(self.blocks);
+        if let Some(writing) = self.writing {
+            // Its file is removed, whatever became of it.
+            let _ = writing.await?;
+        }
+        for number in 0..self.files {
+            // Some were never written, for lack of room.
+            let _ = files::perform(cx, &path(number), Act::Remove).await;
+        }
+        Ok(())
+    }
+}
+
+fn step(bytes: u64, seconds: u64) -> u64 {
+    bytes * (PERIOD.as_millis() / 1000) / seconds.max(1)
+}
+
+fn free_file_bytes(around: &Around) -> Option<u64> {
+    around.get::<Storage>().files.measured()?.free_bytes()
+}
+
+fn path(number: u64) -> String {
+    format!("health-inject-{number}.tmp")
+}

@@ -1,0 +1,116 @@
+//! Watches signals of the node, and warns of failures before they happen.
+//!
+//! Limits: `WATCHES_MAX` watches, and the last `WARNINGS_MAX` warnings.
+//! Invariant: there is a watch only for what was read in the last sample.
+
+pub mod commands;
+pub mod inject;
+pub mod sense;
+pub mod signals;
+#[cfg(test)]
+mod tests;
+pub mod trend;
+pub mod watch;
+mod weights;
+
+use self::watch::{Key, Measure, Severity, Watch};
+use super::remember;
+use crate::base::metric::Usage;
+use crate::base::time::Instant;
+use alloc::collections::VecDeque;
+use alloc::vec::Vec;
+
+limits! {
+    /// Signals that are watched, 250 bytes each: one for each container, and those of disks, cards and the node.
+    WATCHES_MAX = 208;
+    /// Warnings of failures that are remembered.
+    WARNINGS_MAX = 64;
+}
+
+counters! {
+    /// What became of predictions of failures.
+    pub struct Counters: "health" {
+        /// Warnings of failures that have begun.
+        warnings,
+        /// Warnings of failures that stand now.
+        warnings_active: usize,
+    }
+}
+
+pub struct Warning {
+    pub key: Key,
+    pub began: Instant,
+    pub ended: Option<Instant>,
+    pub worst: Severity,
+}
+
+#[derive(Default)]
+pub struct Health {
+    pub watches: Vec<Watch>,
+    pub history: VecDeque<Warning>,
+    pub counters: Counters,
+    refused: u64,
+}
+
+impl Health {
+    /// `tell` hears of each watch whose warning begins or ends.
+    pub fn sample(
+        &mut self,
+        now: Instant,
+        readings: Vec<(Key, Measure)>,
+        tell: &mut dyn FnMut(&Watch),
+    ) {
+        for (key, measure) in readings {
+            let known = self.watches.iter().position(|it| it.key == key);
+            if known.is_none() && self.watches.len() == WATCHES_MAX {
+                self.refused += 1;
+                continue;
+            }
+            let index = known.unwrap_or_else(|| {
+                self.watches.push(Watch::new(key));
+                self.watches.len() - 1
+            });
+            let watch = &mut self.watches[index];
+            let was_warning = watch.is_warning();
+            watch.push(now, measure);
+            if watch.is_warning() != was_warning {
+                tell(watch);
+            }
+            if watch.is_warning() && !was_warning {
+                self.counters.warnings += 1;
+                let warning = Warning {
+                    key: watch.key.clone(),
+                    began: now,
+                    ended: None,
+                    worst: Severity::High,
+                };
+                remember(&mut self.history, WARNINGS_MAX, warning);
+            }
+        }
+        self.watches.retain(|it| it.read_at == now);
+        self.counters.warnings_active = self.warnings().count();
+        for warning in self.history.iter_mut().filter(|it| it.ended.is_none()) {
+            let watch = self
+                .watches
+                .iter()
+                .find(|it| it.key == warning.key && it.is_warning());
+            match watch.and_then(Watch::severity) {
+                Some(severity) => warning.worst = warning.worst.max(severity),
+                None => warning.ended = Some(now),
+            }
+        }
+    }
+
+    pub fn warnings(&self) -> impl Iterator<Item = &Watch> {
+        self.watches.iter().filter(|it| it.is_warning())
+    }
+
+    pub fn watch(&self, key: &Key) -> Option<&Watch> {
+        self.watches.iter().find(|it| it.key == *key)
+    }
+
+    pub fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {
+        visit(&usage!(WATCHES_MAX, used: self.watches.len(), refused: self.refused));
+        visit(&usage!(WARNINGS_MAX, used: self.history.len()).ring());
+    }
+}

@@ -1,0 +1,267 @@
+//! One signal of one thing: how far it is from its limit, and whether it is expected to get there.
+
+use super::signals::{Family, Signal};
+use super::trend::{self, MEANINGS, ONE, Trend, Weights};
+use super::weights;
+use crate::base::time::{Duration, Instant};
+use crate::foresight::PERIOD;
+use crate::workloads::name::Name;
+use core::fmt;
+
+/// A warning begins at this confidence, and ends below the other one.
+const WARN_FROM: i64 = ONE * 3 / 4;
+const WARN_UNTIL: i64 = ONE / 4;
+const CRITICAL_WITHIN: Duration = Duration::from_secs(60);
+/// One event in a leaky bucket.
+const EVENT: u64 = 1_000_000;
+/// A link has reached its limit with so many changes in about five minutes.
+const LINK_CHANGES: (u64, u64) = (4, 60);
+/// Samples without an answer after which something is stalled.
+const STALL_SAMPLES: u64 = 3;
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Key {
+    pub signal: Signal,
+    /// Such as `disk0`; empty for the node.
+    pub subject: Name,
+}
+
+/// Sums and counts are those since boot.
+#[derive(Clone, Copy, Debug)]
+pub enum Measure {
+    Level {
+        used: u64,
+        limit: u64,
+    },
+    /// The same of a program, which begins anew when it is started again.
+    Run {
+        used: u64,
+        limit: u64,
+        started: Instant,
+    },
+    /// A period with fewer than `count_min` counts as 0.
+    Mean {
+        sum: u64,
+        count: u64,
+        count_min: u64,
+        limit: u64,
+    },
+    /// A leaky bucket that forgets in about `samples`.
+    Events {
+        count: u64,
+        limit: u64,
+        samples: u64,
+    },
+    Link {
+        is_up: bool,
+        changed: Instant,
+    },
+    Progress {
+        is_waiting: bool,
+        answers: u64,
+    },
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Severity {
+    Low,
+    Medium,
+    High,
+    Critical,
+    Emergency,
+}
+
+impl Severity {
+    pub const fn name(self) -> &'static str {
+        ["low", "medium", "high", "critical", "emergency"][self as usize]
+    }
+}
+
+pub struct Watch {
+    pub key: Key,
+    pub trend: Trend,
+    /// In the signal's own unit.
+    pub limit: u64,
+    pub confidence: i64,
+    /// When its warning began.
+    pub warned_at: Option<Instant>,
+    pub(super) read_at: Instant,
+    /// What the last measure has counted.
+    before: Option<(u64, u64)>,
+    /// Events in the bucket, or samples without progress.
+    held: u64,
+}
+
+impl Watch {
+    pub fn new(key: Key) -> Self {
+        Self {
+            key,
+            trend: Trend::default(),
+            limit: 0,
+            confidence: 0,
+            warned_at: None,
+            read_at: Instant::ZERO,
+            before: None,
+            held: 0,
+        }
+    }
+
+    pub fn push(&mut self, now: Instant, measure: Measure) {
+        let (used, limit) = self.used(measure);
+        let level = u128::from(used.min(limit)) * ONE as u128 / u128::from(limit.max(1));
+        self.trend.push(level as i64);
+        (self.limit, self.read_at) = (limit, now);
+        self.confidence = match (self.weights(), self.trend.features()) {
+            _ if self.has_failed() => ONE,
+            (Some(weights), Some(features)) => trend::confidence(weights, &features),
+            // What has no model is over only when it is well below its limit.
+            (None, _) if self.is_warning() && self.trend.newest() > ONE / 2 => ONE,
+            _ => 0,
+        };
+        let least = if self.is_warning() {
+            WARN_UNTIL
+        } else {
+            WARN_FROM
+        };
+        self.warned_at = (self.confidence >= least).then(|| self.warned_at.unwrap_or(now));
+    }
+
+    fn used(&mut self, measure: Measure) -> (u64, u64) {
+        match measure {
+            Measure::Level { used, limit } => (used, limit),
+            Measure::Run {
+                used,
+                limit,
+                started,
+            } => {
+                if self.grown(started.as_nanos(), 0).0 > 0 {
+                    self.trend = Trend::default();
+                }
+                (used, limit)
+            }
+            Measure::Mean {
+                sum,
+                count,
+                count_min,
+                limit,
+            } => {
+                let (sum, count) = self.grown(sum, count);
+                (
+                    if count < count_min {
+                        0
+                    } else {
+                        sum / count.max(1)
+                    },
+                    limit,
+                )
+            }
+            Measure::Events {
+                count,
+                limit,
+                samples,
+            } => {
+                let (events, _) = self.grown(count, 0);
+                self.bucket(events, (limit, samples))
+            }
+            // One that was never up has no cable.
+            Measure::Link { is_up: false, .. } if self.before.is_none() => (0, 1),
+            Measure::Link { is_up, changed } => {
+                let changes = self.grown(changed.as_nanos(), 0).0.min(1);
+                let (used, limit) = self.bucket(changes, LINK_CHANGES);
+                (if is_up { used } else { limit }, limit)
+            }
+            Measure::Progress {
+                is_waiting,
+                answers,
+            } => {
+                let is_stuck = self.grown(answers, 0).0 == 0 && is_waiting;
+                self.held = if is_stuck { self.held + 1 } else { 0 };
+                (self.held, STALL_SAMPLES)
+            }
+        }
+    }
+
+    fn grown(&mut self, one: u64, other: u64) -> (u64, u64) {
+        let before = self.before.replace((one, other)).unwrap_or((one, other));
+        (one.saturating_sub(before.0), other.saturating_sub(before.1))
+    }
+
+    fn bucket(&mut self, events: u64, (limit, samples): (u64, u64)) -> (u64, u64) {
+        let kept = self.held - self.held.div_ceil(samples);
+        self.held = (kept + events.min(limit) * EVENT).min(2 * limit * EVENT);
+        (self.held, limit * EVENT)
+    }
+
+    fn weights(&self) -> Option<&'static Weights> {
+        self.key.signal.family().map(|family| match family {
+            Family::Filling => &weights::FILLING,
+            Family::Degrading => &weights::DEGRADING,
+        })
+    }
+
+    /// A container may live with all of its memory; it fails only when it wants more.
+    fn has_failed(&self) -> bool {
+        match self.key.signal.family() {
+            None => self.trend.newest() >= ONE,
+            Some(_) => self.key.signal != Signal::ContainerMemory && self.trend.level() >= ONE,
+        }
+    }
+
+    pub const fn is_warning(&self) -> bool {
+        self.warned_at.is_some()
+    }
+
+    /// Until its limit, at the pace of the last two minutes.
+    pub fn time_left(&self) -> Option<Duration> {
+        let samples = match self.has_failed() {
+            true => 0,
+            false => self.weights().and(self.trend.samples_left())?,
+        };
+        Some(Duration::from_nanos(samples * PERIOD.as_nanos()))
+    }
+
+    pub fn severity(&self) -> Option<Severity> {
+        let is_near = self.time_left().is_some_and(|left| left <= CRITICAL_WITHIN);
+        match self.confidence {
+            _ if self.has_failed() => Some(Severity::Emergency),
+            _ if self.is_warning() && is_near => Some(Severity::Critical),
+            _ if self.is_warning() => Some(Severity::High),
+            confidence if confidence >= ONE / 2 => Some(Severity::Medium),
+            confidence => (confidence >= WARN_UNTIL).then_some(Severity::Low),
+        }
+    }
+
+    /// The features that weigh most in its confidence.
+    pub fn because(&self) -> impl fmt::Display {
+        fmt::from_fn(|f| match (self.weights(), self.trend.features()) {
+            _ if self.has_failed() => f.write_str("at its limit"),
+            (Some(weights), Some(features)) => {
+                let shares = trend::contributions(weights, &features);
+                let mut order: [usize; trend::FEATURES] = core::array::from_fn(|index| index);
+                order.sort_unstable_by_key(|index| -shares[*index]);
+                let [first, second, third] = [0, 1, 2].map(|rank| MEANINGS[order[rank]].1);
+                write!(f, "{first}, {second}, {third}")
+            }
+            _ => f.write_str("was at its limit"),
+        })
+    }
+}
+
+impl fmt::Display for Key {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.subject.as_str() {
+            "" => f.write_str(self.signal.name()),
+            subject => write!(f, "{} of {subject}", self.signal.name()),
+        }
+    }
+}
+
+impl fmt::Display for Watch {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: risk of {}", self.key, self.key.signal.kind())?;
+        if let Some(left) = self.time_left().filter(|_| !self.has_failed()) {
+            write!(f, " in about {left} ({}%)", self.confidence / 100)?;
+        }
+        write!(f, ": {}", self.because())
+    }
+}

@@ -1,0 +1,162 @@
+//! L6: forecasts resources, sees failures coming, and recovers from them.
+//!
+//! It is above `workloads` and `mesh` because it acts on both. One sample every `PERIOD` feeds three machines:
+//! `predict`, `health`, and `recover`, which decides on the warnings of `health`.
+//!
+//! Invariant: with the usual settings it only looks and logs.
+
+pub mod health;
+pub mod predict;
+pub mod recover;
+
+use self::health::Health;
+use self::health::inject::Injection;
+use self::predict::Predictor;
+use self::predict::resources::{CONNECTIONS, MEMORY, Totals};
+use self::recover::Recovery;
+use crate::base::foresight_settings::Reserve;
+use crate::base::log::Level;
+use crate::base::measurement::Visit;
+use crate::base::metric::Usage;
+use crate::base::time::{Duration, Instant};
+use crate::mesh::gateway::Gateway;
+use crate::net::network::Network;
+use crate::subsystem::{Answer, Around, Entry, Failure, Subsystem};
+use crate::workloads::containers::Containers;
+use alloc::boxed::Box;
+
+/// Whole seconds, so that an idle node samples in a tick that it has anyway.
+pub const PERIOD: Duration = Duration::from_secs(5);
+
+pub const ENTRY: Entry = Entry {
+    commands: &[
+        predict::commands::ROWS,
+        health::commands::ROWS,
+        recover::commands::ROWS,
+    ],
+    limits: &[predict::OWN, health::OWN, recover::OWN],
+    ..Entry::of(|around| Box::new(Foresight::new(around)))
+};
+
+type Running = Answer<Result<(), Failure>>;
+
+pub struct Foresight {
+    pub predictor: Predictor,
+    pub health: Health,
+    pub recovery: Recovery,
+    reserve: Reserve,
+    /// `FAR_FUTURE` while it is off.
+    due: Instant,
+    senses: health::sense::Senses,
+    /// The action that `recovery` has decided on.
+    action: Option<Running>,
+    injection: Injection,
+}
+
+impl Foresight {
+    fn new(around: &Around) -> Self {
+        let settings = around.boot().config.foresight;
+        Self {
+            predictor: Predictor::default(),
+            health: Health::default(),
+            recovery: Recovery::new(settings.automatic),
+            reserve: settings.reserve,
+            due: match settings.is_on {
+                true => around.now().grid_after(PERIOD),
+                false => Instant::FAR_FUTURE,
+            },
+            senses: health::sense::Senses::default(),
+            action: None,
+            injection: Injection::default(),
+        }
+    }
+
+    /// For commands that need samples.
+    fn of(around: &Around) -> Result<&Self, &'static str> {
+        match around.boot().config.foresight.is_on {
+            true => Ok(around.get()),
+            false => Err("foresight is off; boot without foresight=off"),
+        }
+    }
+
+    #[inline(never)]
+    fn sample(&mut self, around: &mut Around) {
+        let now = around.now();
+        let late = now.since(self.due);
+        // No interval is shorter than half a period, so that a late loop does not sample twice at once.
+        self.due = (now + Duration::from_nanos(PERIOD.as_nanos() / 2)).grid_after(PERIOD);
+        self.injection.step(around);
+        let mut totals = Totals::of_machine(around);
+        let mut gauges = health::sense::Gauges::default();
+        around.visit_events(&mut |measurement| {
+            totals.add(measurement);
+            gauges.take(measurement);
+        });
+        self.predictor.sample(now, totals);
+        self.keep_reserves(around);
+        let readings = self.senses.read(around, &gauges, late);
+        self.health
+            .sample(now, readings, &mut |watch| match watch.is_warning() {
+                true => around.note(Level::Warn, "health", format_args!("{watch}")),
+                false => around.note(
+                    Level::Info,
+                    "health",
+                    format_args!("{}: cleared", watch.key),
+                ),
+            });
+        self.recover(around);
+    }
+
+    /// Bytes of memory and TCP connections that are kept free.
+    fn reserves(&self) -> [u64; 2] {
+        [MEMORY, CONNECTIONS].map(|it| self.predictor.growth(it) * self.reserve.percent() / 100)
+    }
+
+    fn keep_reserves(&self, around: &mut Around) {
+        let [bytes, connections] = self.reserves();
+        around.get_mut::<Containers>().restraint.reserve_bytes = bytes;
+        let table = around.get::<Network>().tcp().view().connections;
+        let free = table.capacity.saturating_sub(table.used.unwrap_or(0));
+        let gateway = around.get_mut::<Gateway>();
+        let room = (free + gateway.idle.len() as u64).saturating_sub(connections);
+        gateway.idle.most = (connections > 0).then_some(room as usize);
+    }
+}
+
+impl Subsystem for Foresight {
+    fn step(&mut self, around: &mut Around) {
+        if self.action.is_some() {
+            self.take_action(around);
+        }
+        if around.now() >= self.due {
+            self.sample(around);
+        }
+    }
+
+    fn next_deadline(&self, _: &Around) -> Option<Instant> {
+        match &self.action {
+            Some(action) if action.has_come() => Some(Instant::ZERO),
+            _ => Some(self.due).filter(|due| *due != Instant::FAR_FUTURE),
+        }
+    }
+
+    fn visit_usages(&self, _: &Around, visit: &mut dyn FnMut(&Usage)) {
+        self.predictor.visit_usages(visit);
+        self.health.visit_usages(visit);
+        visit(&self.recovery.usage());
+    }
+
+    fn visit_measurements(&self, _: &Around, visit: &mut Visit<'_>) {
+        self.predictor.counters.visit(&[], visit);
+        self.health.counters.visit(&[], visit);
+        self.recovery.counters.visit(&[], visit);
+    }
+}
+
+/// Appends to a list that keeps its newest `most` items.
+fn remember<T>(list: &mut alloc::collections::VecDeque<T>, most: usize, item: T) {
+    if list.len() == most {
+        list.pop_front();
+    }
+    list.push_back(item);
+}

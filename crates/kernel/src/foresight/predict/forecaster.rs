@@ -1,0 +1,322 @@
+//! Forecasts one series, and scores every forecast against what happened.
+//!
+//! All models forecast at every sample. The one with the least recent error is used, and "as now" unless another is
+//! clearly better. All arithmetic is in integers, because the kernel has no floating-point unit.
+//!
+//! Invariant: an error is always that of a forecast made before its sample was known.
+
+use alloc::collections::VecDeque;
+use alloc::vec::Vec;
+
+/// Bits behind the point.
+const FRACTION: u32 = 8;
+/// Larger samples are cut, so that no sum overflows.
+const VALUE_MAX: u64 = 1 << 42;
+/// Samples through which the linear model draws its line.
+const LINE_SAMPLES: usize = 24;
+/// Errors are means over about so many forecasts.
+const ERROR_MEMORY: i64 = 128;
+/// Forecasts that must have been scored before an error is shown, or another model than "as now" is used.
+const SCORED_MIN: u64 = 12;
+/// The same before a sample can be an anomaly.
+const ANOMALY_SCORED_MIN: u64 = 48;
+/// An anomaly misses its forecast by so many times the median miss.
+const ANOMALY_SCORE: u64 = 10;
+/// The interval's half width in 1/256 of the mean error, at first and at most.
+const WIDTH_FIRST: i64 = 640;
+const WIDTH_MAX: i64 = 16 * 256;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Model {
+    /// The last sample.
+    Now,
+    /// An exponentially weighted mean.
+    Smoothed,
+    /// The least-squares line through the last samples.
+    Linear,
+    /// Exponential smoothing of level, trend and season.
+    HoltWinters,
+    /// The sample one season earlier.
+    Seasonal,
+    /// The last sample plus the change one season earlier.
+    SeasonalChange,
+}
+
+impl Model {
+    pub const ALL: [Self; 6] = [
+        Self::Now,
+        Self::Smoothed,
+        Self::Linear,
+        Self::HoltWinters,
+        Self::Seasonal,
+        Self::SeasonalChange,
+    ];
+
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Now => "now",
+            Self::Smoothed => "smoothed",
+            Self::Linear => "linear",
+            Self::HoltWinters => "holt-winters",
+            Self::Seasonal => "seasonal",
+            Self::SeasonalChange => "seasonal-change",
+        }
+    }
+}
+
+/// All in samples; `0 < horizon < season < kept`.
+#[derive(Clone, Copy, Debug)]
+pub struct Lengths {
+    pub horizon: usize,
+    pub season: usize,
+    pub kept: usize,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Forecast {
+    pub model: Model,
+    pub value: u64,
+    /// Meant to hold nine of ten outcomes; `None` until enough forecasts were scored.
+    pub interval: Option<(u64, u64)>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Anomaly {
+    pub expected: u64,
+    /// The miss as a multiple of the median miss.
+    pub score: u64,
+}
+
+/// Forecasts that wait for their sample.
+struct Pending {
+    values: [i64; Model::ALL.len()],
+    model: Model,
+    radius: Option<i64>,
+}
+
+pub struct Forecaster {
+    lengths: Lengths,
+    samples: VecDeque<i64>,
+    count: usize,
+    smoothed: i64,
+    holt_winters: HoltWinters,
+    pending: VecDeque<Pending>,
+    scored: u64,
+    errors: [i64; Model::ALL.len()],
+    /// Of the forecasts that were used, whichever model made them.
+    error: i64,
+    median_miss: i64,
+    width: i64,
+    /// A bit for each recent sample that was far from its forecast, the newest one lowest.
+    outliers: u128,
+    /// Intervals that held their sample, and all that were scored.
+    pub covered: (u64, u64),
+}
+
+impl Forecaster {
+    pub fn new(lengths: Lengths) -> Self {
+        Self {
+            lengths,
+            samples: VecDeque::new(),
+            count: 0,
+            smoothed: 0,
+            holt_winters: HoltWinters::default(),
+            pending: VecDeque::new(),
+            scored: 0,
+            errors: [0; Model::ALL.len()],
+            error: 0,
+            median_miss: 0,
+            width: WIDTH_FIRST,
+            outliers: 0,
+            covered: (0, 0),
+        }
+    }
+
+    /// Takes the next sample. A miss of `noise` is ordinary even in a series that has never moved.
+    pub fn push(&mut self, value: u64, noise: u64) -> Option<Anomaly> {
+        let value = fixed(value);
+        let mut anomaly = None;
+        if self.pending.len() == self.lengths.horizon
+            && let Some(due) = self.pending.pop_front()
+        {
+            anomaly = self.judge(value, due.values[due.model as usize], fixed(noise));
+            self.score(value, &due);
+        }
+        if self.samples.len() == self.lengths.kept {
+            self.samples.pop_front();
+        }
+        self.samples.push_back(value);
+        self.count += 1;
+        self.smoothed += (value - self.smoothed) / self.count.min(8) as i64;
+        self.holt_winters
+            .learn(&self.samples, self.count, self.lengths.season);
+        let model = self.best();
+        self.pending.push_back(Pending {
+            values: Model::ALL.map(|model| self.ahead(model).unwrap_or(value).max(0)),
+            model,
+            radius: (self.scored >= SCORED_MIN).then(|| self.error / 16 * self.width / 16),
+        });
+        anomaly
+    }
+
+    /// For `horizon` samples after the last one.
+    pub fn forecast(&self) -> Option<Forecast> {
+        let newest = self.pending.back()?;
+        let value = newest.values[newest.model as usize];
+        let around = |radius: i64| (whole(value - radius), whole(value + radius));
+        Some(Forecast {
+            model: newest.model,
+            value: whole(value),
+            interval: newest.radius.map(around),
+        })
+    }
+
+    pub fn newest(&self) -> Option<u64> {
+        self.back(0).map(whole)
+    }
+
+    pub fn samples(&self) -> usize {
+        self.samples.len()
+    }
+
+    /// The recent mean absolute error of a model, or of the forecasts that were used.
+    pub fn error(&self, model: Option<Model>) -> Option<u64> {
+        let error = model.map_or(self.error, |model| self.errors[model as usize]);
+        (self.scored >= SCORED_MIN).then(|| whole(error))
+    }
+
+    /// The slope of the linear model over one horizon.
+    pub fn trend(&self) -> Option<i64> {
+        let (_, slope) = self.line()?;
+        Some(slope * self.lengths.horizon as i64 / (1 << FRACTION))
+    }
+
+    /// The mean absolute change from one sample to the next.
+    pub fn volatility(&self) -> Option<u64> {
+        let pairs = self.samples.iter().zip(self.samples.iter().skip(1));
+        let sum: i64 = pairs.map(|(one, next)| (next - one).abs()).sum();
+        (self.count > 1).then(|| whole(sum / (self.samples.len() as i64 - 1)))
+    }
+
+    fn judge(&mut self, value: i64, expected: i64, noise: i64) -> Option<Anomaly> {
+        let miss = (value - expected).abs();
+        let usual = self.median_miss.max(noise).max(expected / 100).max(1);
+        let score = (miss / usual) as u64;
+        // A step of fixed relative size towards each miss settles at their median.
+        self.median_miss = match self.scored < SCORED_MIN {
+            true => self.error,
+            false => {
+                let step = (self.median_miss / 32).max(noise / 32).max(1);
+                self.median_miss + step * (miss - self.median_miss).signum()
+            }
+        };
+        let is_outlier = score >= ANOMALY_SCORE && self.scored >= ANOMALY_SCORED_MIN;
+        // An outlier spoils the next forecasts, and those of a season later.
+        let recent = 1_u128
+            .unbounded_shl(2 * self.lengths.horizon as u32)
+            .wrapping_sub(1);
+        let spoilers = recent | recent.unbounded_shl(self.lengths.season as u32 - 1);
+        let is_new = is_outlier && self.outliers & spoilers == 0;
+        self.outliers = self.outliers << 1 | u128::from(is_outlier);
+        is_new.then(|| Anomaly {
+            expected: whole(expected),
+            score,
+        })
+    }
+
+    fn score(&mut self, value: i64, due: &Pending) {
+        self.scored += 1;
+        let memory = ERROR_MEMORY.min(self.scored as i64);
+        for (error, forecast) in self.errors.iter_mut().zip(due.values) {
+            *error += ((value - forecast).abs() - *error).div_euclid(memory);
+        }
+        let miss = (value - due.values[due.model as usize]).abs();
+        self.error += (miss - self.error).div_euclid(memory);
+        if let Some(radius) = due.radius {
+            let is_covered = miss <= radius + fixed(1) / 2;
+            self.covered = (self.covered.0 + u64::from(is_covered), self.covered.1 + 1);
+            // The steps cancel out when nine of ten are covered (adaptive conformal inference).
+            self.width = (self.width + if is_covered { -2 } else { 18 }).clamp(64, WIDTH_MAX);
+        }
+    }
+
+    fn best(&self) -> Model {
+        let error = |model: Model| self.errors[model as usize];
+        let least = Model::ALL.into_iter().min_by_key(|model| error(*model));
+        let is_clear = |model: &Model| error(*model) * 10 < error(Model::Now) * 9;
+        least
+            .filter(|model| self.scored >= SCORED_MIN && is_clear(model))
+            .unwrap_or(Model::Now)
+    }
+
+    /// `None` while the model lacks samples; it then forecasts "as now".
+    fn ahead(&self, model: Model) -> Option<i64> {
+        let Lengths {
+            horizon, season, ..
+        } = self.lengths;
+        match model {
+            Model::Now => self.back(0),
+            Model::Smoothed => Some(self.smoothed),
+            Model::Linear => self.line().map(|(end, slope)| end + slope * horizon as i64),
+            Model::HoltWinters => self.holt_winters.ahead(self.count, horizon),
+            Model::Seasonal => self.back(season - horizon),
+            Model::SeasonalChange => {
+                Some(self.back(0)? + self.back(season - horizon)? - self.back(season)?)
+            }
+        }
+    }
+
+    fn back(&self, steps: usize) -> Option<i64> {
+        self.samples.iter().rev().nth(steps).copied()
+    }
+
+    /// Its value at the last sample, and its slope.
+    fn line(&self) -> Option<(i64, i64)> {
+        let count = self.samples.len().min(LINE_SAMPLES) as i64;
+        let (mut sum, mut moment) = (0, 0);
+        for (age, value) in (0..count).zip(self.samples.iter().rev()) {
+            sum += value;
+            moment += (count - 1 - 2 * age) * value;
+        }
+        let slope = (6 * moment).checked_div(count * (count * count - 1))?;
+        Some((sum / count + slope * (count - 1) / 2, slope))
+    }
+}
+
+/// Additive, with the weights 1/2 for the level, 1/64 for the trend and 1/4 for the season.
+#[derive(Default)]
+struct HoltWinters {
+    level: i64,
+    trend: i64,
+    /// Empty until a whole season was seen.
+    seasons: Vec<i64>,
+}
+
+impl HoltWinters {
+    fn learn(&mut self, samples: &VecDeque<i64>, count: usize, season: usize) {
+        if count == season {
+            self.level = samples.iter().sum::<i64>() / season as i64;
+            self.seasons = samples.iter().map(|value| value - self.level).collect();
+        } else if let (Some(value), Some(own)) =
+            (samples.back(), self.seasons.get_mut((count - 1) % season))
+        {
+            let miss = value - (self.level + self.trend + *own);
+            self.level += self.trend + miss / 2;
+            self.trend += miss / 128;
+            *own += miss / 8;
+        }
+    }
+
+    fn ahead(&self, count: usize, horizon: usize) -> Option<i64> {
+        let own = self.seasons[(count - 1 + horizon).checked_rem(self.seasons.len())?];
+        Some(self.level + self.trend * horizon as i64 + own)
+    }
+}
+
+fn fixed(value: u64) -> i64 {
+    (value.min(VALUE_MAX) << FRACTION) as i64
+}
+
+fn whole(value: i64) -> u64 {
+    (value.max(0) as u64 + (1 << FRACTION >> 1)) >> FRACTION
+}

@@ -1,0 +1,154 @@
+//! Forecasts of the node's resources, a minute and two hours ahead.
+//!
+//! Limits: `RESOURCES_MAX` resources, each with `FORECAST_SAMPLES` samples on two scales, which are allocated as they
+//! come; `ANOMALIES_MAX` anomalies.
+
+pub mod commands;
+pub mod forecaster;
+pub mod resources;
+#[cfg(test)]
+mod tests;
+
+use self::forecaster::{Anomaly, Forecaster, Lengths};
+use self::resources::{RESOURCES, Totals};
+use super::{PERIOD, remember};
+use crate::base::metric::Usage;
+use crate::base::time::{Duration, Instant};
+use alloc::boxed::Box;
+use alloc::collections::VecDeque;
+
+limits! {
+    /// Resources that are forecast.
+    RESOURCES_MAX = 32;
+    /// Samples of a resource on each scale: 21 minutes, and 5 days.
+    FORECAST_SAMPLES = 256;
+    /// Anomalies that are remembered.
+    ANOMALIES_MAX = 64;
+}
+
+pub struct Scale {
+    pub name: &'static str,
+    /// A sample is the mean of so many periods.
+    periods: u64,
+    pub lengths: Lengths,
+}
+
+/// The short season fits whatever repeats every 1 or 5 minutes; the long one is a day.
+pub const SCALES: [Scale; 2] = [Scale::new("1m", 1, 12, 60), Scale::new("2h", 360, 4, 48)];
+
+impl Scale {
+    const fn new(name: &'static str, periods: u64, horizon: usize, season: usize) -> Self {
+        let kept = FORECAST_SAMPLES;
+        Self {
+            name,
+            periods,
+            lengths: Lengths {
+                horizon,
+                season,
+                kept,
+            },
+        }
+    }
+
+    pub const fn step(&self) -> Duration {
+        Duration::from_nanos(self.periods * PERIOD.as_nanos())
+    }
+}
+
+counters! {
+    /// What forecasting has done.
+    pub struct Counters: "predict" {
+        /// Times that all resources were sampled for forecasts.
+        samples,
+        /// Samples that were far from their forecast.
+        anomalies,
+    }
+}
+
+/// One resource on one scale.
+struct Series {
+    forecaster: Forecaster,
+    /// Of the periods since its last sample.
+    sum: u64,
+    periods: u64,
+}
+
+pub struct NotedAnomaly {
+    pub at: Instant,
+    pub resource: usize,
+    pub scale: usize,
+    pub value: u64,
+    pub anomaly: Anomaly,
+}
+
+#[derive(Default)]
+pub struct Predictor {
+    /// From the first sample of a resource on.
+    series: [Option<Box<[Series; SCALES.len()]>>; RESOURCES_MAX],
+    before: Option<(Instant, Totals)>,
+    pub anomalies: VecDeque<NotedAnomaly>,
+    pub counters: Counters,
+}
+
+impl Predictor {
+    pub fn sample(&mut self, now: Instant, totals: Totals) {
+        if let Some((then, before)) = self.before.take() {
+            self.counters.samples += 1;
+            for index in 0..RESOURCES_MAX {
+                let last = self.forecaster(index, 0).and_then(Forecaster::newest);
+                let value = totals.since(&before, index, now.since(then));
+                if let Some(value) = value.or(last.map(|last| Totals::filler(index, last))) {
+                    self.push(now, index, value);
+                }
+            }
+        }
+        self.before = Some((now, totals));
+    }
+
+    fn push(&mut self, at: Instant, resource: usize, value: u64) {
+        let all = self.series[resource].get_or_insert_with(|| {
+            Box::new(SCALES.map(|scale| Series {
+                forecaster: Forecaster::new(scale.lengths),
+                sum: 0,
+                periods: 0,
+            }))
+        });
+        for (scale, series) in all.iter_mut().enumerate() {
+            (series.sum, series.periods) = (series.sum.saturating_add(value), series.periods + 1);
+            if series.periods < SCALES[scale].periods {
+                continue;
+            }
+            let value = core::mem::take(&mut series.sum) / core::mem::take(&mut series.periods);
+            if let Some(anomaly) = series.forecaster.push(value, RESOURCES[resource].noise) {
+                self.counters.anomalies += 1;
+                let noted = NotedAnomaly {
+                    at,
+                    resource,
+                    scale,
+                    value,
+                    anomaly,
+                };
+                remember(&mut self.anomalies, ANOMALIES_MAX, noted);
+            }
+        }
+    }
+
+    pub fn forecaster(&self, resource: usize, scale: usize) -> Option<&Forecaster> {
+        Some(&self.series[resource].as_ref()?[scale].forecaster)
+    }
+
+    /// From the last sample to the top of the highest interval; 0 before there is one.
+    pub fn growth(&self, resource: usize) -> u64 {
+        let top = |scale| Some(self.forecaster(resource, scale)?.forecast()?.interval?.1);
+        let highest = (0..SCALES.len()).filter_map(top).max();
+        let newest = self.forecaster(resource, 0).and_then(Forecaster::newest);
+        highest.unwrap_or(0).saturating_sub(newest.unwrap_or(0))
+    }
+
+    pub fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {
+        let samples = self.series.iter().flatten();
+        let samples = samples.map(|it| it[0].forecaster.samples()).max();
+        visit(&usage!(FORECAST_SAMPLES, used: samples.unwrap_or(0)).ring());
+        visit(&usage!(ANOMALIES_MAX, used: self.anomalies.len()).ring());
+    }
+}

@@ -1,0 +1,56 @@
+//! The decision table: which strategies may help with which warning, in the order in which they are tried.
+
+use crate::base::foresight_settings::Strategy::{self, *};
+use crate::base::time::Duration;
+use crate::foresight::health::signals::Signal;
+
+/// One that ends the node stands last, and is used only in an emergency that the others have not ended.
+pub const fn remedies(signal: Signal) -> &'static [Strategy] {
+    match signal {
+        Signal::ContainerMemory => &[RestartContainer],
+        Signal::Memory => &[
+            RestartContainer,
+            ShedLoad,
+            Degrade,
+            FlushCaches,
+            Defragment,
+            Reboot,
+        ],
+        Signal::SlowTicks | Signal::MissedDeadlines => &[Throttle, ShedLoad, Degrade],
+        Signal::Heat => &[Throttle, ShedLoad, Shutdown],
+        Signal::FileSpace => &[CleanStorage],
+        Signal::DiskLatency | Signal::DiskErrors | Signal::DiskStall => &[RestartDriver],
+        Signal::Retransmits | Signal::Link => &[ResetNetwork],
+        Signal::Connections => &[FlushCaches, Degrade],
+        Signal::Display => &[ResetDisplay],
+        Signal::CorrectedErrors | Signal::DiskWear => &[Degrade],
+        Signal::StoreQuota | Signal::DiskQueue | Signal::Audit | Signal::LateSamples => &[],
+    }
+}
+
+/// Between two uses on the same target; for those that end the node, since it has started.
+pub const fn cool_down(strategy: Strategy) -> Duration {
+    Duration::from_secs(match strategy {
+        Throttle | Degrade | ShedLoad | Shutdown => 30,
+        FlushCaches | ResetDisplay | RestartContainer | CleanStorage => 60,
+        ResetNetwork | RestartDriver => 120,
+        Defragment | Reboot => 600,
+    })
+}
+
+pub const fn effect(strategy: Strategy) -> &'static str {
+    match strategy {
+        Defragment => "shrinks the heap and moves pages together",
+        FlushCaches => "forgets names and closes the mesh's idle connections",
+        Throttle => "halves the CPU share of all containers",
+        Degrade => "starts no new containers",
+        ShedLoad => "pauses a container",
+        ResetNetwork => "resets network cards",
+        ResetDisplay => "resets the virtual display",
+        RestartDriver => "restarts a disk's driver and keeps its queue",
+        CleanStorage => "deletes images that no container uses",
+        RestartContainer => "restarts a container",
+        Reboot => "reboots the node",
+        Shutdown => "powers the node off",
+    }
+}

@@ -1,0 +1,124 @@
+//! The decision table row by row, over troubles that nothing cures.
+
+use super::{Decision, Outcome, Recovery};
+use crate::base::fixed::Text;
+use crate::base::foresight_settings::StrategySet;
+use crate::base::time::{Duration, Instant};
+use crate::foresight::health::Health;
+use crate::foresight::health::signals::Signal::{self, *};
+use crate::foresight::health::watch::{Key, Measure};
+
+/// Each decision with its second, while the signal has that level in percent.
+fn decided(
+    signal: Signal,
+    enabled: &str,
+    seconds: u64,
+    level: fn(u64) -> u64,
+) -> (Vec<(u64, String)>, Recovery) {
+    let mut recovery = Recovery::new(StrategySet::parse(enabled).unwrap());
+    let (mut health, mut seen) = (Health::default(), Vec::new());
+    for second in (0..seconds).step_by(5) {
+        let now = Instant::ZERO + Duration::from_secs(second);
+        let measure = Measure::Level {
+            used: level(second),
+            limit: 100,
+        };
+        health.sample(
+            now,
+            vec![(
+                Key {
+                    signal,
+                    subject: Text::new(),
+                },
+                measure,
+            )],
+            &mut |_| {},
+        );
+        let name = match recovery.step(now, &health, &mut |_, _| Some(Text::new())) {
+            Some(Decision::Act(strategy, _)) => {
+                recovery.finish(now, Ok(()));
+                strategy.name()
+            }
+            Some(Decision::GiveUp(_)) => "person",
+            Some(Decision::LiftRestraints) => "lift",
+            None => continue,
+        };
+        seen.push((second, name.to_string()));
+        if ["reboot", "shutdown"].contains(&name) {
+            break;
+        }
+    }
+    (seen, recovery)
+}
+
+fn row(signal: Signal, enabled: &str) -> String {
+    let (seen, _) = decided(signal, enabled, 3000, |_| 100);
+    seen.into_iter()
+        .map(|it| it.1)
+        .collect::<Vec<_>>()
+        .join(" ")
+}
+
+macro_rules! rows {
+    ($( $test:ident: $($signal:ident)+, $enabled:literal => $expected:literal; )+) => { $(
+        #[test]
+        fn $test() {
+            $( assert_eq!(row($signal, $enabled), $expected); )+
+        }
+    )+ };
+}
+
+rows! {
+    memory_is_taken_from_a_container_before_the_node_reboots: Memory, "all" =>
+        "restart-container shed-load degrade person reboot";
+    memory_with_safe_strategies_ends_with_a_person: Memory, "safe" => "degrade flush-caches defragment person";
+    overload_slows_containers_down: SlowTicks MissedDeadlines, "all" => "throttle shed-load degrade person";
+    heat_ends_with_a_shutdown: Heat, "all" => "throttle shed-load throttle shutdown";
+    full_files_are_cleaned: FileSpace, "all" => "clean-storage clean-storage clean-storage person";
+    a_bad_disk_gets_a_new_driver: DiskLatency DiskErrors DiskStall, "all" =>
+        "restart-driver restart-driver restart-driver person";
+    a_bad_link_is_reset: Retransmits Link, "all" => "reset-network reset-network reset-network person";
+    idle_connections_make_room: Connections, "all" => "flush-caches degrade flush-caches person";
+    a_failed_display_is_reset: Display, "all" => "reset-display reset-display reset-display person";
+    worn_hardware_gets_no_new_work: CorrectedErrors DiskWear, "all" => "degrade degrade degrade person";
+    some_warnings_are_for_people_only: StoreQuota DiskQueue Audit LateSamples, "all" => "";
+}
+
+#[test]
+fn nothing_runs_unless_it_is_enabled() {
+    assert!(
+        Signal::ALL
+            .iter()
+            .all(|signal| row(*signal, "off").is_empty())
+    );
+    assert!(StrategySet::parse("safe,nonsense").is_err() && StrategySet::parse("").is_err());
+}
+
+#[test]
+fn a_leaking_container_is_restarted_and_a_mere_prediction_reboots_nothing() {
+    let (seen, _) = decided(ContainerMemory, "all", 490, |second| second / 5);
+    assert_eq!(seen[0].1, "restart-container");
+    assert_eq!(decided(Memory, "reboot", 990, |second| second / 10).0, []);
+}
+
+#[test]
+fn attempts_keep_their_cool_down_and_a_young_node_does_not_reboot() {
+    let seconds = |seen: Vec<(u64, String)>| seen.into_iter().map(|it| it.0).collect::<Vec<_>>();
+    assert_eq!(
+        seconds(decided(Link, "all", 1000, |_| 100).0),
+        [0, 120, 240, 270]
+    );
+    assert_eq!(seconds(decided(Memory, "reboot", 1000, |_| 100).0), [600]);
+}
+
+#[test]
+fn a_restraint_that_has_helped_is_lifted_after_five_calm_minutes() {
+    let (seen, recovery) = decided(
+        SlowTicks,
+        "safe",
+        1000,
+        |second| if second < 20 { 100 } else { 0 },
+    );
+    assert_eq!(seen, [(0, "throttle".into()), (315, "lift".into())]);
+    assert_eq!(recovery.history[0].outcome, Outcome::Cleared);
+}

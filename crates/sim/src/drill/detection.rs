@@ -1,0 +1,199 @@
+//! How well failures are predicted, and the training of the models on other seeds.
+
+use super::curve::Form;
+use super::fit::fit;
+use super::rig::{self, Plan, Record, Trouble};
+use rayos_kernel::base::report::{Report, Value};
+use rayos_kernel::base::time::Duration;
+use rayos_kernel::foresight::health::signals::Family;
+use rayos_kernel::foresight::health::trend::MEANINGS;
+use std::fmt::Write;
+use std::ops::Range;
+
+pub const GRADUAL: [Trouble; 7] = [
+    Trouble::ContainerLeak,
+    Trouble::KernelLeak,
+    Trouble::Files,
+    Trouble::Heat,
+    Trouble::SlowDisk,
+    Trouble::DiskErrors,
+    Trouble::PacketLoss,
+];
+/// Runs of one trouble in which every failing form and every benign one is there equally often.
+pub const ROUND: u64 = 30;
+/// Far from those of the drill, which begin at 0.
+const TRAINING_RUNS: Range<u64> = 30_000..30_000 + ROUND;
+/// A warning is in time from this lead on, and false if no failure follows within the other one.
+const LEAD_SECONDS: Range<u64> = 30..600;
+/// The models learn whether a failure follows within so many seconds.
+const HORIZON_SECONDS: u64 = 180;
+
+/// Every other run fails.
+pub fn plan(trouble: Trouble, run: u64) -> Plan {
+    let forms: &[Form] = if run.is_multiple_of(2) {
+        &Form::FAILING
+    } else {
+        &Form::BENIGN
+    };
+    Plan {
+        trouble,
+        form: forms[run as usize / 2 % forms.len()],
+        seed: run << 8 | trouble as u64,
+        recover: "off",
+        is_curable: false,
+    }
+}
+
+#[derive(Default)]
+pub struct Tally {
+    pub failures: u64,
+    /// Of each failure that had a warning.
+    pub leads: Vec<u64>,
+    pub false_alarms: u64,
+    /// Of benign runs.
+    benign: u64,
+    benign_alarms: u64,
+    benign_seconds: u64,
+}
+
+impl Tally {
+    pub fn add(&mut self, trouble: Trouble, record: &Record) {
+        let lead = |at: u64| record.seconds.saturating_sub(at);
+        let is_true = |at: u64| record.has_failed && lead(at) < LEAD_SECONDS.end;
+        let alarms = record.warnings.iter().filter(|it| !is_true(it.0)).count() as u64;
+        let first = record
+            .warnings
+            .iter()
+            .find(|it| is_true(it.0) && it.1 == trouble.signal());
+        self.leads.extend(first.map(|it| lead(it.0)));
+        self.false_alarms += alarms;
+        if record.has_failed {
+            self.failures += 1;
+        } else {
+            self.benign += 1;
+            self.benign_alarms += alarms;
+            self.benign_seconds += record.seconds;
+        }
+    }
+
+    pub fn in_time(&self) -> u64 {
+        self.leads
+            .iter()
+            .filter(|lead| LEAD_SECONDS.contains(lead))
+            .count() as u64
+    }
+
+    fn alarms_a_day(&self) -> Option<u64> {
+        (self.benign_alarms * 86_400 + self.benign_seconds / 2).checked_div(self.benign_seconds)
+    }
+}
+
+pub fn measure(report: &mut Report, runs: u64) -> Result<(), String> {
+    let mut troubles = GRADUAL.map(|it| (it.signal().name(), Tally::default()));
+    let mut forms = Form::BENIGN.map(|it| (it, Tally::default()));
+    let mut all = Tally::default();
+    for (trouble, (_, own)) in GRADUAL.into_iter().zip(&mut troubles) {
+        for plan in (0..runs).map(|run| plan(trouble, run)) {
+            let record = rig::run(plan)?;
+            let form = forms
+                .iter_mut()
+                .filter(|it| it.0 == plan.form)
+                .map(|it| &mut it.1);
+            form.chain([&mut *own, &mut all])
+                .for_each(|it| it.add(trouble, &record));
+        }
+    }
+    let columns = &[
+        "signal",
+        "failures",
+        "recall_ratio",
+        "precision_ratio",
+        "median_lead_ns",
+        "false_alarms",
+        "goal",
+    ];
+    let mut table = report.table(
+        "failures predicted 30 s ahead; the goal is 80% at a precision of 80%",
+        columns,
+    );
+    for (name, mut it) in troubles.into_iter().chain([("all", all)]) {
+        it.leads.sort_unstable();
+        let (warned, lead) = (it.leads.len() as u64, it.leads.get(it.leads.len() / 2));
+        let is_met = 5 * it.in_time() >= 4 * it.failures && warned >= 4 * it.false_alarms;
+        table.row(&[
+            name.into(),
+            it.failures.into(),
+            Value::Ratio {
+                of: it.in_time(),
+                to: it.failures,
+            },
+            Value::Ratio {
+                of: warned,
+                to: warned + it.false_alarms,
+            },
+            lead.map(|it| Duration::from_secs(*it)).into(),
+            it.false_alarms.into(),
+            super::verdict(is_met),
+        ]);
+    }
+    let mut table = report.table(
+        "benign runs",
+        &["curve", "runs", "time_ns", "false_alarms", "a_day"],
+    );
+    for (form, it) in forms {
+        let time = Duration::from_secs(it.benign_seconds);
+        table.row(&[
+            form.name().into(),
+            it.benign.into(),
+            time.into(),
+            it.benign_alarms.into(),
+            it.alarms_a_day().into(),
+        ]);
+    }
+    Ok(())
+}
+
+/// The text of the kernel's `weights.rs`.
+pub fn train() -> Result<String, String> {
+    let mut text = String::from(
+        "//! The parameters of the models; `cargo xtask train` writes this file.\n//!\n\
+         //! Each is what a feature at its highest adds to the log-odds of a failure, in hundredths.\n\n\
+         use super::trend::Weights;\n",
+    );
+    for (name, family) in [
+        ("FILLING", Family::Filling),
+        ("DEGRADING", Family::Degrading),
+    ] {
+        let mut examples = Vec::new();
+        for trouble in GRADUAL
+            .into_iter()
+            .filter(|it| it.signal().family() == Some(family))
+        {
+            for run in TRAINING_RUNS {
+                let record = rig::run(plan(trouble, run))?;
+                let fails_soon = |at| record.has_failed && record.seconds - at <= HORIZON_SECONDS;
+                examples.extend(
+                    record
+                        .features
+                        .iter()
+                        .map(|(at, features)| (*features, fails_soon(*at))),
+                );
+            }
+        }
+        let (count, failing) = (examples.len(), examples.iter().filter(|it| it.1).count());
+        // Writing to a string cannot fail.
+        let _ = writeln!(
+            text,
+            "\n/// From {count} samples, {failing} of them before a failure."
+        );
+        let _ = writeln!(text, "#[rustfmt::skip]\npub const {name}: Weights = [");
+        for (weight, (feature, meaning)) in fit(&examples)
+            .into_iter()
+            .zip([("bias", "always")].into_iter().chain(MEANINGS))
+        {
+            let _ = writeln!(text, "    {weight:5}, // {feature}: {meaning}");
+        }
+        text.push_str("];\n");
+    }
+    Ok(text)
+}

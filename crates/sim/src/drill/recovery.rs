@@ -1,0 +1,148 @@
+//! The same troubles with and without recovery.
+
+use super::detection::{GRADUAL, plan};
+use super::programs::{self, PAGES_MAX};
+use super::rig::{self, Plan, Trouble};
+use rayos_kernel::base::prng::Prng;
+use rayos_kernel::base::report::{Report, Value};
+use rayos_kernel::base::time::Duration;
+
+/// Each with its name, and whether a strategy can help.
+pub const CASES: [(&str, Trouble, bool); 7] = [
+    ("container leaks", Trouble::ContainerLeak, true),
+    ("unused images pile up", Trouble::Images, true),
+    ("disk hangs until reset", Trouble::HungDisk, true),
+    ("disk fails until reset", Trouble::DiskErrors, true),
+    ("card loses packets until reset", Trouble::PacketLoss, true),
+    ("disk wears out", Trouble::SlowDisk, false),
+    ("kernel leaks", Trouble::KernelLeak, false),
+];
+
+/// Runs, failures without recovery, failures with it, and attempts.
+type Sums = [u64; 4];
+
+pub fn compare(plans: impl Iterator<Item = Plan>) -> Result<Sums, String> {
+    let mut sums = [0; 4];
+    for plan in plans {
+        let (without, with) = (
+            rig::run(plan)?,
+            rig::run(Plan {
+                recover: "all",
+                ..plan
+            })?,
+        );
+        add(
+            &mut sums,
+            [
+                1,
+                without.has_failed.into(),
+                with.has_failed.into(),
+                with.attempts,
+            ],
+        );
+    }
+    Ok(sums)
+}
+
+fn add(sums: &mut Sums, more: Sums) {
+    sums.iter_mut()
+        .zip(more)
+        .for_each(|(sum, more)| *sum += more);
+}
+
+pub fn measure(report: &mut Report, runs: u64) -> Result<(), String> {
+    let (mut rows, mut curable, mut all) = (Vec::new(), [0; 4], [0; 4]);
+    for (name, trouble, is_curable) in CASES {
+        let sums = compare((0..runs).step_by(2).map(|run| Plan {
+            is_curable,
+            ..plan(trouble, run)
+        }))?;
+        add(&mut all, sums);
+        add(&mut curable, if is_curable { sums } else { [0; 4] });
+        rows.push((name, sums));
+    }
+    let benign = GRADUAL
+        .into_iter()
+        .flat_map(|it| (1..runs / 3).step_by(2).map(move |run| plan(it, run)));
+    rows.extend([
+        ("all with a remedy", curable),
+        ("all", all),
+        ("benign runs", compare(benign)?),
+    ]);
+    let columns = &[
+        "trouble",
+        "runs",
+        "failed_without",
+        "failed_with",
+        "attempts",
+        "averted_ratio",
+        "goal",
+    ];
+    let mut table = report.table(
+        "recovery with recover=all; the goal is 90% averted",
+        columns,
+    );
+    for (name, [runs, without, with, attempts]) in rows {
+        let averted = without.saturating_sub(with);
+        table.row(&[
+            name.into(),
+            runs.into(),
+            without.into(),
+            with.into(),
+            attempts.into(),
+            Value::Ratio {
+                of: averted,
+                to: without,
+            },
+            super::verdict(10 * with <= without),
+        ]);
+    }
+    Ok(())
+}
+
+/// Crashes and planned restarts of one node. Four containers leak, each to its limit in 10 minutes to 8 hours; a fifth
+/// is well for 6 to 24 hours and then asks for too much at once.
+pub fn long_run(span: Duration, recover: &str) -> Result<(u64, u64), String> {
+    let mut world = rig::node(1, &format!("recover={recover}"), None, true);
+    let mut prng = Prng::new(1);
+    for (index, minutes) in [10..30, 30..90, 90..240, 240..480, 360..1440]
+        .into_iter()
+        .enumerate()
+    {
+        let minutes = minutes.start + prng.below(minutes.end - minutes.start);
+        let pages = (1..=PAGES_MAX + 1).map(|pages| {
+            if index < 4 || pages > PAGES_MAX {
+                pages
+            } else {
+                1
+            }
+        });
+        let program = programs::growing(pages, minutes * 60_000 / PAGES_MAX)?;
+        rig::start_container(&mut world, &format!("c{index}"), &program)?;
+    }
+    world.run_for(span);
+    Ok((
+        rig::crashes(&mut world),
+        rig::foresight(&mut world).recovery.counters.attempts,
+    ))
+}
+
+pub fn measure_long_run(report: &mut Report, days: u64) -> Result<(), String> {
+    let span = Duration::from_secs(days * 86_400);
+    let ((without, _), (with, restarts)) = (long_run(span, "off")?, long_run(span, "all")?);
+    report
+        .fields("five containers that leak or crash; the goal is 85% fewer crashes")
+        .value("time_ns", span)
+        .count("crashes_without_recovery", without)
+        .count("crashes_with_recovery", with)
+        .count("planned_restarts", restarts)
+        .value(
+            "averted_ratio",
+            Value::Ratio {
+                of: without.saturating_sub(with),
+                to: without,
+            },
+        )
+        .value("goal", super::verdict(100 * with <= 15 * without));
+    Ok(())
+}

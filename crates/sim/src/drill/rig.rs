@@ -1,0 +1,320 @@
+//! One whole kernel with one trouble that follows a curve.
+//!
+//! Containers and files really run out. The other troubles are made by the simulated hardware, and count as failed
+//! where their curve ends.
+
+use super::curve::{Curve, Form};
+use super::programs::{self, PAGES_MAX};
+use super::traffic::{Readers, Talkers};
+use crate::segment::{Faults, Segment};
+use crate::{DiskFaults, DiskMood, DiskSettings, Settings, World};
+use rayos_kernel::base::measurement::Value;
+use rayos_kernel::base::prng::Prng;
+use rayos_kernel::base::time::{Duration, Instant};
+use rayos_kernel::foresight::Foresight;
+use rayos_kernel::foresight::health::sense::{FAILED_PER_MILLE_LIMIT, HEAT_RANGE, LATENCY_LIMIT};
+use rayos_kernel::foresight::health::signals::{Family, Signal};
+use rayos_kernel::foresight::health::trend::Features;
+use rayos_kernel::storage::Storage;
+use rayos_kernel::workloads::containers::Containers;
+
+const MEMORY_BYTES: u64 = 2 << 30;
+/// A disk that hangs has failed after so long.
+const HANG_SECONDS: u64 = 60;
+/// What really runs out may do so a little after its curve.
+const OVERTIME_SECONDS: u64 = 30;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Trouble {
+    ContainerLeak,
+    KernelLeak,
+    Files,
+    /// Like `Files`, with images that nobody uses.
+    Images,
+    Heat,
+    SlowDisk,
+    DiskErrors,
+    PacketLoss,
+    /// Without any sign before.
+    HungDisk,
+}
+
+impl Trouble {
+    pub const fn signal(self) -> Signal {
+        match self {
+            Self::ContainerLeak => Signal::ContainerMemory,
+            Self::KernelLeak => Signal::Memory,
+            Self::Files | Self::Images => Signal::FileSpace,
+            Self::Heat => Signal::Heat,
+            Self::SlowDisk => Signal::DiskLatency,
+            Self::DiskErrors => Signal::DiskErrors,
+            Self::PacketLoss => Signal::Retransmits,
+            Self::HungDisk => Signal::DiskStall,
+        }
+    }
+
+    const fn runs_out(self) -> bool {
+        matches!(self, Self::ContainerLeak | Self::Files | Self::Images)
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct Plan {
+    pub trouble: Trouble,
+    pub form: Form,
+    pub seed: u64,
+    /// The value of the setting `recover`.
+    pub recover: &'static str,
+    /// Does the trouble end when its device is reset?
+    pub is_curable: bool,
+}
+
+/// All times are seconds since the curve began.
+#[derive(Default)]
+pub struct Record {
+    pub seconds: u64,
+    pub has_failed: bool,
+    pub warnings: Vec<(u64, Signal)>,
+    /// Of the trouble's signal.
+    pub features: Vec<(u64, Features)>,
+    pub attempts: u64,
+}
+
+struct Rig {
+    world: World,
+    plan: Plan,
+    curve: Curve,
+    prng: Prng,
+    segment: Segment,
+    readers: Readers,
+    talkers: Option<Talkers>,
+    /// Files or images that were written and not removed by the drill, and the size of each.
+    pieces: u64,
+    piece_bytes: u64,
+}
+
+/// A node that measures nothing but what foresight needs, with a formatted disk if that is wanted.
+pub fn node(seed: u64, settings: &str, segment: Option<&Segment>, is_formatted: bool) -> World {
+    let plain = DiskSettings {
+        requests_max: 64,
+        ..DiskSettings::default()
+    };
+    let mut world = World::single(Settings {
+        seed,
+        memory_bytes: MEMORY_BYTES,
+        command_line: format!("shell=framed observe=off ip=10.77.0.1/24 services=echo {settings}"),
+        segments: segment.cloned().into_iter().collect(),
+        disks: vec![if is_formatted {
+            DiskSettings::ssd(24)
+        } else {
+            plain
+        }],
+        ..Settings::default()
+    });
+    world.machine(0).hardware.labels = vec!["disk0", "eth0"];
+    world.run_for(Duration::from_secs(1));
+    if is_formatted {
+        world.lay_out(0, "disk0");
+        world.run_for(Duration::from_secs(1));
+    }
+    world
+}
+
+pub fn start_container(world: &mut World, name: &str, program: &[u8]) -> Result<(), String> {
+    world.put_file(0, &format!("{name}.wasm"), program)?;
+    world.answer_of(
+        0,
+        &format!("containers run {name}.wasm --memory 8M --restart always"),
+    );
+    Ok(())
+}
+
+/// Programs that have ended with an error.
+pub fn crashes(world: &mut World) -> u64 {
+    let mut crashes = 0;
+    world.kernel(0).around().visit_events(&mut |it| {
+        if let ("containers_failed", Value::Count(count)) = (it.name, it.value) {
+            crashes = count;
+        }
+    });
+    crashes
+}
+
+pub fn foresight(world: &mut World) -> &Foresight {
+    world.kernel(0).around().get()
+}
+
+pub fn run(plan: Plan) -> Result<Record, String> {
+    let mut rig = Rig::new(plan)?;
+    let (began, mut record) = (rig.world.now(), Record::default());
+    let overtime = match plan.trouble {
+        Trouble::HungDisk => HANG_SECONDS,
+        trouble => OVERTIME_SECONDS * u64::from(trouble.runs_out()),
+    };
+    let mut samples = 0;
+    while record.seconds < rig.curve.seconds() + overtime && !record.has_failed {
+        record.has_failed = !rig.inject(record.seconds)?;
+        record.seconds += 1;
+        rig.run_until(began + Duration::from_secs(record.seconds));
+        let own = foresight(&mut rig.world);
+        let is_new = std::mem::replace(&mut samples, own.predictor.counters.samples) != samples;
+        let mut watches = own.health.watches.iter();
+        let watch = watches.find(|it| is_new && it.key.signal == plan.trouble.signal());
+        record
+            .features
+            .extend(watch.and_then(|it| Some((record.seconds, it.trend.features()?))));
+    }
+    record.has_failed |= plan.form.is_failing() && !plan.trouble.runs_out() && !rig.is_cured();
+    let own = foresight(&mut rig.world);
+    let warnings = own.health.history.iter();
+    record.warnings = warnings
+        .map(|it| {
+            (
+                it.began.since(began).as_millis().div_ceil(1000),
+                it.key.signal,
+            )
+        })
+        .collect();
+    record.attempts = own.recovery.counters.attempts;
+    Ok(record)
+}
+
+impl Rig {
+    fn new(plan: Plan) -> Result<Self, String> {
+        let Plan { trouble, seed, .. } = plan;
+        let mut prng = Prng::new(seed);
+        let is_hard = trouble.signal().family() == Some(Family::Filling);
+        let (curve, segment) = (
+            Curve::draw(plan.form, is_hard, &mut prng),
+            Segment::new(seed),
+        );
+        let cable = (trouble == Trouble::PacketLoss).then_some(&segment);
+        let mut world = node(
+            seed,
+            &format!("recover={}", plan.recover),
+            cable,
+            trouble.runs_out(),
+        );
+        // The node sees all of its memory free once, as after every boot.
+        world.run_for(Duration::from_secs(5));
+        if trouble == Trouble::ContainerLeak {
+            let pages = |second| (curve.level(second) * (PAGES_MAX + 1) as f64 + 1e-6) as u64;
+            let program = programs::growing((0..=curve.seconds()).map(pages), 1000)?;
+            start_container(&mut world, "grow", &program)?;
+        }
+        Ok(Self {
+            talkers: cable.map(|segment| Talkers::new(segment, seed, 8 + prng.below(8))),
+            readers: Readers::new(5 + prng.below(25)),
+            piece_bytes: (40 + prng.below(60)) << 10,
+            pieces: 0,
+            world,
+            plan,
+            curve,
+            prng,
+            segment,
+        })
+    }
+
+    fn is_cured(&mut self) -> bool {
+        self.plan.is_curable && self.world.machine(0).hardware.resets > 0
+    }
+
+    /// From -1 to 1.
+    fn noise(&mut self) -> f64 {
+        self.prng.below(2001) as f64 / 1000.0 - 1.0
+    }
+
+    /// Makes the trouble as bad as it is in that second; false if something has run out.
+    fn inject(&mut self, second: u64) -> Result<bool, String> {
+        let level = if self.is_cured() {
+            0.0
+        } else {
+            self.curve.level(second)
+        };
+        let noise = self.noise();
+        let mut faults = DiskFaults::default();
+        match self.plan.trouble {
+            Trouble::ContainerLeak => {
+                // A program that has crashed is away for a second.
+                let containers = self.world.kernel(0).around().get::<Containers>();
+                return Ok(containers.programs().count() == 1 || crashes(&mut self.world) == 0);
+            }
+            Trouble::Files | Trouble::Images => return self.fill_files(level),
+            Trouble::KernelLeak => {
+                let leaked = (level + noise / 200.0) * (MEMORY_BYTES / 8 - (2 << 20)) as f64;
+                self.world.machine(0).hardware.leaked_bytes = leaked as u64;
+                return Ok(true);
+            }
+            Trouble::Heat => {
+                let margin = (1.0 - level) * f64::from(HEAT_RANGE) + noise + 0.5;
+                self.world.machine(0).hardware.sensors.heat_margin = Some(margin as u8);
+                return Ok(true);
+            }
+            Trouble::PacketLoss => {
+                // A segment is sent again whether it or its acknowledgement is lost.
+                let loss_one_in =
+                    (2000.0 / (level.max(1e-4) * FAILED_PER_MILLE_LIMIT as f64)) as u64;
+                self.segment.set_faults(Faults {
+                    loss_one_in,
+                    ..Faults::default()
+                });
+                return Ok(true);
+            }
+            Trouble::SlowDisk => {
+                let nanos = level * (1.0 + noise / 2.0) * LATENCY_LIMIT.as_nanos() as f64;
+                faults.slow_sectors.push(0..u64::MAX);
+                faults.slower_by = Duration::from_nanos(nanos as u64);
+            }
+            Trouble::DiskErrors => {
+                faults.failing_per_mille = (level * FAILED_PER_MILLE_LIMIT as f64) as u64
+            }
+            Trouble::HungDisk => {
+                let is_hung = second >= self.curve.seconds() && !self.is_cured();
+                self.world.machine(0).disks[0].set_mood(if is_hung {
+                    DiskMood::Silent
+                } else {
+                    DiskMood::Well
+                });
+            }
+        }
+        self.world.machine(0).disks[0].set_faults(faults);
+        self.readers.read(&mut self.world);
+        Ok(true)
+    }
+
+    fn fill_files(&mut self, level: f64) -> Result<bool, String> {
+        let files = &self.world.kernel(0).around().get::<Storage>().files;
+        let total = files
+            .measured()
+            .ok_or("the files are not mounted")?
+            .total_bytes();
+        let wanted = (level * (total / self.piece_bytes + 1) as f64 + 1e-6) as u64;
+        while self.pieces > wanted {
+            self.pieces -= 1;
+            self.world.answer_of(0, &format!("rm p{}.bin", self.pieces));
+        }
+        while self.pieces < wanted {
+            let (number, is_image) = (self.pieces, self.plan.trouble == Trouble::Images);
+            self.pieces += 1;
+            let path = format!("p{}.bin", if is_image { 0 } else { number });
+            let is_written = self
+                .world
+                .put_file(0, &path, &programs::padded(number, self.piece_bytes)?)
+                .is_ok();
+            let pull = format!("containers pull {path} build:{number}");
+            if !is_written || is_image && !self.world.ask(0, &pull).has_succeeded {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    fn run_until(&mut self, end: Instant) {
+        let span = end.since(self.world.now());
+        self.world.wake(0);
+        match &mut self.talkers {
+            Some(talkers) => talkers.talk(&mut self.world, span),
+            None => self.world.run_for(span),
+        }
+    }
+}

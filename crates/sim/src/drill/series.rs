@@ -1,0 +1,81 @@
+//! The kernel's forecaster and its anomalies on a recorded series.
+
+use rayos_kernel::base::report::{Report, Value};
+use rayos_kernel::foresight::predict::SCALES;
+use rayos_kernel::foresight::predict::forecaster::{Forecaster, Lengths};
+use std::ops::RangeInclusive;
+
+/// Samples are the last fields of their lines; lines without a number there are skipped. `windows` are the samples
+/// with known anomalies, as in `10-20,50-60`.
+pub fn replay(text: &str, per_day: usize, windows: &str) -> Result<Report, String> {
+    let number = |line: &str| line.rsplit(',').next()?.trim().parse::<f64>().ok();
+    let values: Vec<u64> = text
+        .lines()
+        .filter_map(number)
+        .map(|it| (it * 1000.0) as u64)
+        .collect();
+    let windows = windows
+        .split_terminator(',')
+        .map(window)
+        .collect::<Option<Vec<_>>>();
+    let windows = windows.ok_or("anomalies are ranges of samples, such as 10-20,50-60")?;
+    // Two hours ahead, with a day as the season, as on the kernel's long scale.
+    let lengths = Lengths {
+        horizon: per_day / 12,
+        season: per_day,
+        ..SCALES[1].lengths
+    };
+    if lengths.horizon == 0 || per_day >= lengths.kept || values.len() < 3 * per_day {
+        return Err(format!(
+            "it needs three days, of 12 to {} samples each",
+            lengths.kept - 1
+        ));
+    }
+    let mut forecaster = Forecaster::new(lengths);
+    let (mut errors, mut sum, mut alarms) = ([0; 3], 0, Vec::new());
+    for (at, value) in values.iter().enumerate() {
+        alarms.extend(forecaster.push(*value, 0).map(|_| at));
+        let then = at + lengths.horizon;
+        if let (Some(outcome), Some(forecast), true) =
+            (values.get(then), forecaster.forecast(), at >= per_day)
+        {
+            sum += outcome;
+            for (error, said) in
+                errors
+                    .iter_mut()
+                    .zip([forecast.value, *value, values[then - per_day]])
+            {
+                *error += said.abs_diff(*outcome);
+            }
+        }
+    }
+    let [own, now, day] = errors.map(|of| Value::Ratio { of, to: sum });
+    let (of, to) = forecaster.covered;
+    let mut report = Report::new();
+    let mut fields = report.fields("series");
+    fields
+        .value("samples", values.len())
+        .value("error_ratio", own)
+        .value("error_as_now_ratio", now)
+        .value("error_as_a_day_ago_ratio", day)
+        .value("covered_ratio", Value::Ratio { of, to })
+        .value("anomalies", alarms.len());
+    if !windows.is_empty() {
+        let found = windows
+            .iter()
+            .filter(|it| alarms.iter().any(|at| it.contains(at)));
+        let outside = alarms
+            .iter()
+            .filter(|at| !windows.iter().any(|it| it.contains(at)));
+        fields
+            .value("known", windows.len())
+            .value("known_found", found.count())
+            .value("false_alarms", outside.count());
+    }
+    Ok(report)
+}
+
+fn window(text: &str) -> Option<RangeInclusive<usize>> {
+    let (first, last) = text.split_once('-')?;
+    Some(first.parse().ok()?..=last.parse().ok()?)
+}

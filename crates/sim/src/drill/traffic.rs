@@ -1,0 +1,90 @@
+//! Ordinary work, without which a bad disk or link would show no sign.
+
+use crate::World;
+use crate::peer::Peer;
+use crate::segment::Segment;
+use rayos_kernel::base::buffer::Buffer;
+use rayos_kernel::base::disk::{DiskOperation, SECTOR_BYTES};
+use rayos_kernel::base::tenant::Tenant;
+use rayos_kernel::base::time::Duration;
+use rayos_kernel::storage::Storage;
+use rayos_kernel::storage::io::{IoRequest, IoTag, Owner, Priority, Submit};
+use smoltcp::iface::SocketHandle;
+use smoltcp::socket::tcp::{Socket, SocketBuffer};
+use std::net::SocketAddr;
+
+/// Read sectors through the kernel's disk queue.
+pub struct Readers {
+    count: u64,
+    buffers: Vec<Buffer>,
+}
+
+impl Readers {
+    pub const fn new(count: u64) -> Self {
+        Self {
+            count,
+            buffers: Vec::new(),
+        }
+    }
+
+    /// A sector each.
+    pub fn read(&mut self, world: &mut World) {
+        let now = world.now();
+        let storage = world.kernel(0).around().get_mut::<Storage>();
+        // The kernel's own loads look at these only once there has been one.
+        self.buffers.extend(
+            storage
+                .for_loads
+                .drain(..)
+                .filter_map(|done| done.request.data),
+        );
+        for number in 0..self.count {
+            let fresh = || Buffer::new(vec![0; SECTOR_BYTES].leak(), 0);
+            let request = IoRequest {
+                disk: 0,
+                tag: IoTag {
+                    owner: Owner::Load,
+                    number,
+                },
+                operation: DiskOperation::Read,
+                sector: 2 * number,
+                sectors: 1,
+                data: Some(self.buffers.pop().unwrap_or_else(fresh)),
+                priority: Priority::USUAL,
+                deadline: None,
+                tenant: Tenant::KERNEL,
+            };
+            if let Err((_, request)) = storage.queues.submit(now, request) {
+                self.buffers.extend(request.data);
+            }
+        }
+    }
+}
+
+/// Clients of the node's echo service.
+pub struct Talkers {
+    peer: Peer,
+    sockets: Vec<SocketHandle>,
+}
+
+impl Talkers {
+    pub fn new(segment: &Segment, seed: u64, count: u64) -> Self {
+        let mut peer = Peer::new(segment, seed, &[([10, 77, 0, 9].into(), 24)], 1500);
+        let buffer = || SocketBuffer::new(vec![0; 4096]);
+        let echo = SocketAddr::from(([10, 77, 0, 1], 7));
+        let sockets = (0..count).map(|_| peer.connect(Socket::new(buffer(), buffer()), echo));
+        let sockets = sockets.collect();
+        Self { peer, sockets }
+    }
+
+    /// A message each.
+    pub fn talk(&mut self, world: &mut World, span: Duration) {
+        for handle in &self.sockets {
+            let socket = self.peer.socket(*handle);
+            // One that is not connected yet, or is held up, skips its turn.
+            let _ = socket.recv_slice(&mut [0; 4096]);
+            let _ = socket.send_slice(&[0; 64]);
+        }
+        world.run_with(&mut self.peer, span, |_, _| false);
+    }
+}

@@ -1,0 +1,59 @@
+//! The condition of a simulated machine's hardware, as far as a drill sets it.
+
+use rayos_kernel::base::sensors::Sensors;
+use rayos_kernel::base::time::Instant;
+use rayos_kernel::drivers::devices::ResetError;
+use rayos_kernel::drivers::devices::view::{DeviceView, DevicesView};
+use rayos_kernel::drivers::pci::address::Address;
+
+#[derive(Default)]
+pub struct Hardware {
+    pub sensors: Sensors,
+    /// Of the heap, by a leak that the world stands in for.
+    pub leaked_bytes: u64,
+    /// Devices that are listed and can be reset, such as `disk0`.
+    pub labels: Vec<&'static str>,
+    /// What a reset cures is up to the drill.
+    pub resets: u64,
+}
+
+impl Hardware {
+    fn devices(&self) -> impl Iterator<Item = (Address, &'static str)> {
+        let addresses = (0..).map_while(|device| Address::new(0, device, 0));
+        addresses.zip(self.labels.iter().copied())
+    }
+
+    pub fn view(&self, view: &mut DevicesView) {
+        *view = DevicesView::default();
+        for (address, label) in self.devices() {
+            // A bus has fewer devices than the list holds.
+            let _ = view.devices.push(DeviceView {
+                address,
+                vendor: 0,
+                device: 0,
+                class: [0; 3],
+                what: "simulated",
+                driver: "simulated",
+                label,
+                state: "driven",
+                reason: Default::default(),
+                is_missed: false,
+                since: Instant::ZERO,
+                interrupts: "polled",
+                interrupts_count: None,
+                resets: self.resets,
+                errors: 0,
+                last_error: "",
+                queues: Default::default(),
+                wear_percent: None,
+            });
+        }
+    }
+
+    pub fn reset(&mut self, address: Address) -> Result<(), ResetError> {
+        let found = self.devices().find(|it| it.0 == address);
+        found.ok_or(ResetError::NoSuchDevice)?;
+        self.resets += 1;
+        Ok(())
+    }
+}

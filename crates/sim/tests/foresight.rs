@@ -1,0 +1,148 @@
+//! Forecasts, warnings and recovery in whole kernels.
+
+use rayos_kernel::base::machine::PowerAction;
+use rayos_kernel::base::time::Duration;
+use rayos_kernel::foresight::health::signals::Signal;
+use rayos_kernel::workloads::containers::Containers;
+use rayos_sim::drill::curve::Form;
+use rayos_sim::drill::detection::{GRADUAL, Tally, plan};
+use rayos_sim::drill::recovery::{CASES, compare, long_run};
+use rayos_sim::drill::rig::{self, Plan};
+use rayos_sim::drill::{programs, series};
+
+const SECOND: Duration = Duration::from_secs(1);
+
+fn seconds(count: u64) -> Duration {
+    Duration::from_secs(count)
+}
+
+#[test]
+fn a_linear_failure_of_each_kind_is_announced_and_a_steady_run_is_not() {
+    for trouble in GRADUAL {
+        let mut tally = Tally::default();
+        for (run, form) in [(0, Form::Linear), (6, Form::Linear), (1, Form::Steady)] {
+            tally.add(
+                trouble,
+                &rig::run(Plan {
+                    form,
+                    ..plan(trouble, run)
+                })
+                .unwrap(),
+            );
+        }
+        assert_eq!((tally.failures, tally.false_alarms), (2, 0), "{trouble:?}");
+        assert!(tally.in_time() > 0, "{trouble:?}: {:?}", tally.leads);
+    }
+}
+
+#[test]
+fn recovery_averts_what_has_a_remedy_and_nothing_else() {
+    for (name, trouble, is_curable) in CASES {
+        let plans = [Plan {
+            is_curable,
+            ..plan(trouble, 0)
+        }];
+        let [_, without, with, _] = compare(plans.into_iter()).unwrap();
+        assert_eq!((without, with), (1, u64::from(!is_curable)), "{name}");
+    }
+}
+
+#[test]
+fn containers_that_leak_are_restarted_only_if_that_is_enabled() {
+    let (crashes, restarts) = long_run(seconds(3600), "safe").unwrap();
+    assert!(crashes >= 2 && restarts == 0, "{crashes} {restarts}");
+    assert_eq!(long_run(seconds(3600), "restart-container").unwrap().0, 0);
+}
+
+#[test]
+fn heat_powers_a_node_off_only_if_that_is_enabled() {
+    for (settings, expected) in [
+        ("", &[][..]),
+        ("recover=shutdown", &[PowerAction::PowerOff]),
+    ] {
+        let mut world = rig::node(1, settings, None, false);
+        world.machine(0).hardware.sensors.heat_margin = Some(0);
+        world.run_for(seconds(120));
+        assert_eq!(world.machine(0).power_actions, expected);
+        assert_eq!(
+            rig::foresight(&mut world).health.history[0].key.signal,
+            Signal::Heat
+        );
+    }
+}
+
+#[test]
+fn the_container_that_uses_up_the_nodes_memory_is_paused_and_no_other() {
+    let mut world = rig::node(1, "recover=shed-load", None, true);
+    for (name, step) in [("calm", 0), ("leak", 1)] {
+        let program = programs::growing((0..100).map(|it| it * step), 5000).unwrap();
+        rig::start_container(&mut world, name, &program).unwrap();
+    }
+    world.run_for(seconds(10));
+    for _ in 0..600 {
+        let around = world.kernel(0).around();
+        let used: u64 = around
+            .get::<Containers>()
+            .programs()
+            .map(|it| it.memory_bytes)
+            .sum();
+        world.machine(0).hardware.leaked_bytes = (249 << 20) + used;
+        world.run_for(SECOND);
+    }
+    let containers = world.kernel(0).around().get::<Containers>();
+    let paused: Vec<_> = containers
+        .programs()
+        .filter(|it| it.is_paused)
+        .map(|it| it.name.to_string())
+        .collect();
+    assert_eq!(
+        paused,
+        ["leak"],
+        "{}",
+        world.answer_of(0, "health history; recover history")
+    );
+    assert!(world.kernel(0).around().spare_bytes() > 0);
+}
+
+#[test]
+fn a_reserve_keeps_new_containers_out_of_memory_that_will_be_needed() {
+    let mut world = rig::node(1, "", None, true);
+    world
+        .put_file(0, "a.wasm", &programs::growing(0..1, 60_000).unwrap())
+        .unwrap();
+    // 64 MiB are left, and 60 more go in a minute.
+    for second in 0..190 {
+        world.machine(0).hardware.leaked_bytes = second << 20;
+        world.run_for(SECOND);
+    }
+    world.answer_of(0, "predict reserve balanced");
+    let refused = world.ask(0, "containers run a.wasm --memory 1M").text;
+    assert!(
+        refused.contains("reserved for forecast growth"),
+        "{refused}"
+    );
+    world.answer_of(0, "predict reserve none; containers run a.wasm --memory 1M");
+}
+
+#[test]
+fn a_replayed_series_is_scored_against_both_baselines() {
+    let value = |at: u64| 100 + at % 24 * 10 + 900 * u64::from(at == 400);
+    let text: String = (0..480).map(|at| format!("{at},{}\n", value(at))).collect();
+    let report = series::replay(&text, 24, "399-410").unwrap();
+    let block = report.block(0).unwrap();
+    let field = |key| {
+        block.value(
+            (0..block.row_count())
+                .find(|it| block.key(*it, 1) == key)
+                .unwrap(),
+            1,
+        )
+    };
+    assert!(
+        field("error_ratio")
+            .order(&field("error_as_now_ratio"))
+            .is_lt()
+    );
+    assert!(field("known_found").order(&field("known")).is_eq());
+    assert!(series::replay("1\n2\n", 24, "").is_err());
+}

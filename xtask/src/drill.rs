@@ -1,0 +1,191 @@
+//! `drill` and `train`: failures on purpose, in real machines here and in simulated ones in `rayos-sim`.
+
+use std::fs::File;
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, ensure};
+use serde_json::{Value, json};
+
+use crate::deadline::Deadline;
+use crate::qemu::devices::{self, Backend, HARDWARE_ADDRESS, Role};
+use crate::qemu::model::Model;
+use crate::qemu::{Boot, Shape};
+use crate::session::Session;
+use crate::table::Table;
+use crate::workspace::Scratch;
+use crate::{delegate, workspace};
+
+const WEIGHTS: &str = "crates/kernel/src/foresight/health/weights.rs";
+const PATIENCE: Duration = Duration::from_secs(60);
+const LOOK_EVERY: Duration = Duration::from_millis(250);
+/// In which the injected leak takes all memory.
+const LEAK_SECONDS: u64 = 120;
+
+/// Inject failures, and measure how well they are predicted and averted
+#[derive(clap::Args, Debug)]
+pub struct Options {
+    /// Three times the simulated runs, and a week of trouble instead of a day
+    #[arg(long)]
+    long: bool,
+
+    /// Run only one part
+    #[arg(long, value_parser = ["machine", "simulation"])]
+    only: Option<String>,
+
+    /// Score forecasts on a recorded series instead: a sample a line, in its last field
+    #[arg(long, value_name = "FILE")]
+    series: Option<String>,
+
+    /// Samples that the series has in a day
+    #[arg(long, value_name = "N", default_value = "48", requires = "series")]
+    per_day: String,
+
+    /// Samples of the series with known anomalies, such as 10-20,50-60
+    #[arg(long, value_name = "RANGES", requires = "series")]
+    anomalies: Option<String>,
+}
+
+pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
+    if let Some(file) = &options.series {
+        let anomalies = options.anomalies.as_deref().unwrap_or_default();
+        return delegate::run("rayos-sim", ["series", file, &options.per_day, anomalies]);
+    }
+    if options.only.as_deref() != Some("simulation") {
+        let mut drill = MachineDrill::boot()?;
+        drill.run_strategies()?;
+        drill.break_hardware()?;
+        drill.leak()?;
+        println!("in QEMU:\n{}", drill.table);
+    }
+    match options.only.as_deref() {
+        Some("machine") => Ok(ExitCode::SUCCESS),
+        _ => delegate::run(
+            "rayos-sim",
+            ["drill", if options.long { "long" } else { "short" }],
+        ),
+    }
+}
+
+pub fn train() -> anyhow::Result<ExitCode> {
+    delegate::run(
+        "rayos-sim",
+        ["train".into(), workspace::root().join(WEIGHTS)],
+    )
+}
+
+/// A real kernel with an NVMe disk. What it does not notice or cannot do is an error.
+pub struct MachineDrill {
+    session: Session,
+    table: Table,
+    _scratch: Scratch,
+}
+
+impl MachineDrill {
+    pub fn boot() -> anyhow::Result<Self> {
+        let scratch = Scratch::new()?;
+        let disk = scratch.path().join("disk.img");
+        File::create(&disk)?.set_len(32 << 20)?;
+        let mut shape = Shape::new(Boot::Pvh)
+            .cores(2)
+            .setting("shell=framed-json debug=1");
+        for device in devices::usual(Some(Backend::User), HARDWARE_ADDRESS, &disk) {
+            let is_disk = matches!(device.role, Role::Disk(_));
+            shape = shape.virtio(if is_disk {
+                device.model(Model::NVME)
+            } else {
+                device
+            });
+        }
+        Ok(Self {
+            session: Session::boot(&shape)?,
+            table: Table::new(["injected or run", "result", "time"]),
+            _scratch: scratch,
+        })
+    }
+
+    /// The first block of the answer.
+    fn ask(&mut self, line: &str) -> anyhow::Result<Value> {
+        let answer = self.session.run_within(line, PATIENCE)?;
+        ensure!(answer.ok, "{line}: {}", answer.output);
+        Ok(serde_json::from_str::<Value>(&answer.output)?["report"][0].take())
+    }
+
+    fn qemu(&mut self, command: &str, arguments: Value) -> anyhow::Result<()> {
+        let machine = self
+            .session
+            .machine()
+            .context("the session has no machine")?;
+        machine
+            .qmp()
+            .execute(command, arguments, Deadline::after(PATIENCE))?;
+        Ok(())
+    }
+
+    /// Waits until the signal's row in `health signals` has one of these states or levels.
+    fn await_signal(&mut self, signal: &str, wanted: Value) -> anyhow::Result<()> {
+        let deadline = Deadline::after(Duration::from_secs(2 * LEAK_SECONDS));
+        loop {
+            let row =
+                self.ask(&format!("health signals | where signal={signal}"))?["rows"][0].take();
+            let is_same =
+                |it: &Value| *it == row[2] || it.is_number() && it.as_f64() == row[3].as_f64();
+            if wanted.as_array().into_iter().flatten().any(is_same) {
+                return Ok(());
+            }
+            ensure!(!deadline.is_over(), "{row} has none of {wanted}");
+            std::thread::sleep(LOOK_EVERY);
+        }
+    }
+
+    fn note(&mut self, what: &str, result: &str, time: Duration) {
+        self.table
+            .row([what.into(), result.into(), format!("{time:.1?}")]);
+    }
+
+    pub fn run_strategies(&mut self) -> anyhow::Result<()> {
+        for strategy in ["reset-network", "reset-display", "restart-driver disk0"] {
+            let took = self.ask(&format!("recover run {strategy}"))?["fields"]["took_ns"].as_u64();
+            self.note(
+                strategy,
+                "effect verified",
+                Duration::from_nanos(took.context("no time")?),
+            );
+        }
+        self.ask("disk read disk0 0").map(drop)
+    }
+
+    pub fn break_hardware(&mut self) -> anyhow::Result<()> {
+        for signal in ["corrected-errors", "disk-wear", "link"] {
+            self.await_signal(signal, json!(["ok"]))?;
+        }
+        let began = Instant::now();
+        let worn = json!({ "path": "/machine/peripheral/disk0", "property": "smart_critical_warning", "value": 4 });
+        self.qemu("qom-set", worn)?;
+        self.qemu("set_link", json!({ "name": "net0", "up": false }))?;
+        // A valid, corrected error of a memory controller in each of nine banks.
+        for bank in 0..9 {
+            let line = format!("mce 0 {bank} 0x900000000000009f 0 0 0");
+            self.qemu("human-monitor-command", json!({ "command-line": line }))?;
+        }
+        for (what, signal) in [
+            ("cable pulled", "link"),
+            ("9 corrected memory errors", "corrected-errors"),
+            ("NVMe critical warning", "disk-wear"),
+        ] {
+            self.await_signal(signal, json!(["emergency"]))?;
+            self.note(what, "noticed after", began.elapsed());
+        }
+        Ok(())
+    }
+
+    pub fn leak(&mut self) -> anyhow::Result<()> {
+        self.ask(&format!("health inject memory {LEAK_SECONDS}"))?;
+        self.await_signal("memory", json!(["high", "critical"]))?;
+        let warned = Instant::now();
+        self.await_signal("memory", json!([1]))?;
+        self.note("heap leak", "warned ahead by", warned.elapsed());
+        self.ask("health inject stop")?;
+        self.await_signal("memory", json!(["ok"]))
+    }
+}
