@@ -25,7 +25,7 @@ use crate::subsystem::{Answer, Around, Entry, Failure, Subsystem};
 use crate::workloads::containers::Containers;
 use alloc::boxed::Box;
 
-/// Whole seconds, so that an idle node samples in a tick that it has anyway.
+/// Between two samples.
 pub const PERIOD: Duration = Duration::from_secs(5);
 
 pub const ENTRY: Entry = Entry {
@@ -47,6 +47,8 @@ pub struct Foresight {
     reserve: Reserve,
     /// `FAR_FUTURE` while it is off.
     due: Instant,
+    /// The sample is due, and waits for a tick of its own: with those of `observe` it would exceed the budget.
+    is_next: bool,
     senses: health::sense::Senses,
     /// The action that `recovery` has decided on.
     action: Option<Running>,
@@ -65,6 +67,7 @@ impl Foresight {
                 true => around.now().grid_after(PERIOD),
                 false => Instant::FAR_FUTURE,
             },
+            is_next: false,
             senses: health::sense::Senses::default(),
             action: None,
             injection: Injection::default(),
@@ -129,7 +132,10 @@ impl Subsystem for Foresight {
             self.take_action(around);
         }
         if around.now() >= self.due {
-            self.sample(around);
+            self.is_next = !self.is_next;
+            if !self.is_next {
+                self.sample(around);
+            }
         }
     }
 

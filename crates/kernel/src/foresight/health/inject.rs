@@ -1,4 +1,4 @@
-//! Real trouble on purpose: takes the node's spare memory, or fills its files, a piece with each sample.
+//! Real trouble on purpose: uses up the node's memory or its file space.
 
 use crate::base::time::Duration;
 use crate::foresight::{PERIOD, Running};

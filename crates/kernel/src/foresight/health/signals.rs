@@ -1,4 +1,4 @@
-//! The signals that are watched, each with its category, its kind of failure and its model.
+//! The signals, each with its category, its kind of failure and its model.
 
 pub const CATEGORIES: [&str; 10] = [
     "stability",

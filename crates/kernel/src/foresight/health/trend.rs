@@ -1,4 +1,4 @@
-//! The last two minutes of a signal, and the model that says whether it will reach its limit.
+//! The last two minutes of a signal, and the model that judges them.
 //!
 //! A model is a logistic regression over a few features that a person can read; `weights.rs` has its parameters.
 //! Levels and features are in parts of `ONE`.

@@ -1,4 +1,4 @@
-//! One signal of one thing: how far it is from its limit, and whether it is expected to get there.
+//! One signal of one thing, and whether it is expected to reach its limit.
 
 use super::signals::{Family, Signal};
 use super::trend::{self, MEANINGS, ONE, Trend, Weights};
@@ -239,8 +239,8 @@ impl Watch {
                 let shares = trend::contributions(weights, &features);
                 let mut order: [usize; trend::FEATURES] = core::array::from_fn(|index| index);
                 order.sort_unstable_by_key(|index| -shares[*index]);
-                let [first, second, third] = [0, 1, 2].map(|rank| MEANINGS[order[rank]].1);
-                write!(f, "{first}, {second}, {third}")
+                let [first, second] = [0, 1].map(|rank| MEANINGS[order[rank]].1);
+                write!(f, "{first}, {second}")
             }
             _ => f.write_str("was at its limit"),
         })

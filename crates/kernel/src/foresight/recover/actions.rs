@@ -1,4 +1,4 @@
-//! The strategies: for each its precondition, what it does, and how its effect is verified.
+//! The strategies: their preconditions, actions and verified effects.
 
 use crate::base::foresight_settings::Strategy::{self, *};
 use crate::base::machine::PowerAction;

@@ -1,4 +1,4 @@
-//! `recover`: strategies, what they have done, and which of them run by themselves.
+//! `recover`: strategies, what they have done, and which are automatic.
 
 use super::table::{cool_down, effect, remedies};
 use super::{Outcome, actions};

@@ -1,4 +1,4 @@
-//! The decision table: which strategies may help with which warning, in the order in which they are tried.
+//! The decision table: the strategies for each warning, in their order.
 
 use crate::base::foresight_settings::Strategy::{self, *};
 use crate::base::time::Duration;
