@@ -43,6 +43,7 @@ mod shards;
 mod store;
 mod tables;
 mod tenants;
+mod threats;
 mod tls;
 mod tpm;
 mod verifier;

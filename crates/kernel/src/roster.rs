@@ -31,6 +31,7 @@ pub static ROSTER: &[Entry] = &[
     observe::history::ENTRY,
     observe::profile::ENTRY,
     api::web::ENTRY,
+    observe::threat::ENTRY,
     observe::exporter::ENTRY,
     observe::monitor::ENTRY,
     observe::optimize::ENTRY,

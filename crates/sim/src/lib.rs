@@ -1,6 +1,7 @@
 //! Whole kernels on simulated machines.
 
 mod asking;
+pub mod attacks;
 pub mod dhcp;
 mod disk;
 pub mod framed;

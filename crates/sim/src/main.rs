@@ -8,13 +8,17 @@ use rayos_sim::schedulers::{self, Workload};
 use std::io::{self, Write};
 use std::process::ExitCode;
 
-const USAGE: &str = "usage: rayos-sim io [SCHEDULER|all] [WORKLOAD], rayos-sim operations, or rayos-sim schedule [FILE]";
+const USAGE: &str = "usage: rayos-sim io [SCHEDULER|all] [WORKLOAD], rayos-sim operations, rayos-sim attacks [--long], or rayos-sim schedule [FILE]";
 
 fn main() -> ExitCode {
     let words: Vec<String> = std::env::args().skip(1).collect();
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
     let [policy, workload] = match words[..] {
         ["operations"] => return show(&operations::measure()),
+        ["attacks"] | ["attacks", "--long"] => {
+            print!("{}", rayos_sim::attacks::report(words.len() > 1));
+            return ExitCode::SUCCESS;
+        }
         ["schedule"] => return show(&rayos_sim::packing::compare()),
         ["schedule", file] => {
             let text = std::fs::read_to_string(file).map_err(|error| error.to_string());

@@ -34,6 +34,7 @@ mod store;
 mod tcp_peer;
 mod tenants;
 mod terminal;
+mod threats;
 mod time;
 mod tls;
 mod tpm;

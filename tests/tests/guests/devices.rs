@@ -17,7 +17,9 @@ fn devices_serve_honest_drivers_and_outlast_hostile_ones() -> Result<()> {
     attack(&mut node)?;
     assert_eq!(node.tell("good", "read")?, "7");
     assert_eq!(node.tell("good", "write 8")?, "written");
-    node.all(&["vm kill evil", "vm type good exit"])?;
+    node.ask("threat respond quarantine vm:evil")?;
+    node.expect("vm list | match evil", "paused")?;
+    node.all(&["threat respond kill vm:evil", "vm type good exit"])?;
     node.expect_nothing_left()
 }
 
@@ -125,6 +127,8 @@ fn attack(node: &mut Node) -> Result<()> {
             .count(),
         7
     );
+    node.expect("threat events | match device-errors", "vm:evil")?;
+    assert!(!node.attempt("threat events")?.1.contains("vm:good"));
     node.ask("vm type evil fault")?;
     node.expect("vm list", "triple fault")?;
     node.expect("vm start evil", "started")?;

@@ -235,6 +235,7 @@ pub static NEEDS: &[Need] = &[
         remedy: |system| system.packages(&["dnsmasq-base"]),
     },
     program! { "iperf3" from "iperf3", Tests: "sends streams through virtual networks" },
+    program! { "nmap" from "nmap", Tests: "scans the kernel's ports" },
     program! { "tshark" from "tshark", Tests: "checks the frames of virtual networks" },
     program! { "nft" from "nftables", Benchmarks: "sets up the Linux guest's flowtable" },
     program! { "llvm-mc" from "llvm", Benchmarks: "assembles the Linux guest's XDP program" },

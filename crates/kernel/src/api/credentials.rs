@@ -1,6 +1,7 @@
 //! Decides what a request may do, by its token and where it comes from.
 
 use super::trust::Trust;
+use crate::base::evidence::EvidenceQueue;
 use crate::base::subject::Subject;
 use crate::base::time::Instant;
 use crate::base::token::Token;
@@ -62,8 +63,10 @@ impl Credentials {
         };
         let shown = authorization.ok_or(Denied::Missing)?;
         if bearer(shown).is_some_and(|shown| token.is(shown)) {
+            self.offenders.report_right(peer, now);
             return Ok(Subject::Api);
         }
+        self.offenders.report_wrong(peer, now, &[shown]);
         match self.offenders.on_wrong(peer, now) {
             true => Err(Denied::ShutOut),
             false => Err(Denied::Wrong),
@@ -77,6 +80,10 @@ impl Credentials {
 
     pub const fn has_token(&self) -> bool {
         self.token.is_some()
+    }
+
+    pub const fn evidence(&mut self) -> &mut EvidenceQueue {
+        &mut self.offenders.evidence
     }
 
     pub const fn offenders(&self) -> &Offenders {

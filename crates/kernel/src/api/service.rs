@@ -15,6 +15,7 @@ use super::worker::{End, Worker};
 use crate::base::asker::Asker;
 use crate::base::config::HostNames;
 use crate::base::console::Console;
+use crate::base::evidence::EvidenceQueue;
 use crate::base::fixed::Queue;
 use crate::base::metric::Usage;
 use crate::base::subject::Subject;
@@ -150,6 +151,10 @@ impl Api {
             slow_watchers: self.live.too_slow,
             ..self.counters
         }
+    }
+
+    pub const fn evidence(&mut self) -> &mut EvidenceQueue {
+        self.credentials.evidence()
     }
 
     /// A request that was not let in, once, and who sent it.

@@ -93,6 +93,7 @@ impl Web {
 
     /// Who was not let in has an entry.
     fn record_strangers(&mut self, around: &mut Around) {
+        around.evidence.take_from(self.api.evidence());
         let now = around.now();
         while let Some((peer, denied)) = self.api.take_denial() {
             let from = format_args!("{peer}");

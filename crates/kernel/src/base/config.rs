@@ -5,6 +5,7 @@
 
 use crate::base::alert_rule::{Rule, RuleLine};
 use crate::base::digest::{Digest, parse_hex};
+use crate::base::evidence::ThreatMode;
 use crate::base::fixed::{Text, Vec};
 use crate::base::log::Levels;
 use crate::base::membership::{self, Membership};
@@ -100,6 +101,7 @@ pub struct Config {
     pub compiler: Option<Digest>,
     /// Compiled programs that containers may run.
     pub native: Vec<Digest, NATIVE_PROGRAMS_MAX>,
+    pub threat: ThreatMode,
     /// The level of `optimize`.
     pub optimize: u8,
     /// Are measurements collected for the history and for alerts?
@@ -145,6 +147,7 @@ impl Config {
             otlp: None,
             compiler: None,
             native: Vec::new(),
+            threat: ThreatMode::Alert,
             optimize: 1,
             is_observed: true,
             is_observed_fully: false,
@@ -212,6 +215,7 @@ impl Config {
             "native" => self.native = parse_digests(value)?,
             "optimize" => self.optimize = parse_level(value)?,
             "observe" => self.set_observed(value)?,
+            "threat" => self.threat = ThreatMode::parse(value)?,
             "tpm" => self.is_tpm_used = parse_on(value)?,
             "disk-key" => self.disk_key = Some(Secret::parse(value)?),
             "tpm-owner" => self.tpm_owner = Some(Secret::parse_foreign(value)?),

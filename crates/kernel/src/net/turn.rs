@@ -67,6 +67,8 @@ impl Subsystem for Network {
         self.tls.spare_bytes = around.spare_bytes();
         Network::step(self, now, &mut around.machine, &mut around.handlers);
         self.step_fabric(around);
+        let guard = &mut self.stack.firewall.guard;
+        around.evidence.take_from(&mut guard.evidence);
         if let Some(conflict) = self.take_conflict() {
             around.note(Level::Warn, "net", format_args!("{conflict}"));
         }

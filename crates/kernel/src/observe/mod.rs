@@ -10,6 +10,7 @@ pub mod optimize;
 mod panel;
 pub mod profile;
 pub mod refusals;
+pub mod threat;
 mod tracing;
 
 pub use observer::{ENTRY, Observer};

@@ -6,6 +6,7 @@
 //! Limits: `OFFENDERS_MAX` addresses; when more try, the one that was quiet longest
 //! is forgotten. An IPv6 network of a household (/64) counts as one address.
 
+use crate::base::evidence::{Deed, EvidenceQueue, Suspect, fingerprint};
 use crate::base::fixed::Table;
 use crate::base::metric::Usage;
 use crate::base::time::{Duration, Instant};
@@ -29,6 +30,10 @@ struct Offender {
 #[derive(Default)]
 pub struct Offenders {
     known: Table<Offender, OFFENDERS_MAX>,
+    /// For `Around::evidence`.
+    pub evidence: EvidenceQueue,
+    /// Who showed the right password last, and until when that is no news.
+    welcome: Option<(IpAddr, Instant)>,
 }
 
 impl Offenders {
@@ -61,6 +66,23 @@ impl Offenders {
         };
         self.known.push_over(offender, |offender| offender.last);
         false
+    }
+
+    /// Tells the threat monitor of a wrong password.
+    pub fn report_wrong(&mut self, address: IpAddr, now: Instant, shown: &[&[u8]]) {
+        let suspect = Suspect::Address(household(address));
+        self.evidence
+            .push(now, suspect, Deed::WrongSecret(fingerprint(shown)));
+    }
+
+    /// Tells the threat monitor of a client that it must not lock out.
+    pub fn report_right(&mut self, address: IpAddr, now: Instant) {
+        let is_told = |(last, until)| last == address && now < until;
+        if !self.welcome.is_some_and(is_told) {
+            self.welcome = Some((address, now + FORGIVEN_AFTER));
+            let suspect = Suspect::Address(household(address));
+            self.evidence.push(now, suspect, Deed::RightSecret);
+        }
     }
 
     pub fn usage(&self) -> Usage {

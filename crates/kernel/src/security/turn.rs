@@ -10,6 +10,7 @@ use super::measured::{MeasureError, Measurement};
 use super::policy::{Effect, command_name};
 use super::{Security, Setup};
 use crate::base::boot_inputs::Measured;
+use crate::base::evidence::{Deed, Suspect, fingerprint};
 use crate::base::fixed::Text;
 use crate::base::job::Order;
 use crate::base::log::Level;
@@ -279,6 +280,11 @@ impl Subsystem for Security {
         };
         let judged = self.authorize(around.now(), around.handlers.grants_mut(), &case);
         judged.map_err(|refusal| {
+            let deed = Deed::DeniedCommand(fingerprint(&[words.as_bytes()]));
+            let now = around.now();
+            around
+                .evidence
+                .push(now, Suspect::Subject(wanted.subject), deed);
             let text = format_args!("permission denied: {full} {refusal}");
             Failure::of(Verdict::Forbidden, text)
         })

@@ -10,6 +10,7 @@ use super::seen::Seen;
 use super::tick::TickView;
 use super::{Entry, Failure, LogArea, Reply, Route, Subsystem, Task};
 use crate::arch::view::{CpuView, InterruptsView};
+use crate::base::evidence::EvidenceQueue;
 use crate::base::log::{Level, Log};
 use crate::base::machine::{BootView, PowerAction};
 use crate::base::span::Spans;
@@ -42,6 +43,8 @@ pub struct Around {
     /// What requests take, on the traces that they belong to.
     pub spans: Spans,
     pub jobs: Jobs,
+    /// What may be part of an attack; the threat monitor takes it in the same tick.
+    pub evidence: EvidenceQueue,
     /// Something has changed that `Subsystem::save` lists.
     pub is_unsaved: bool,
     /// Devices are not asked for interrupts after this tick; the next one comes by then.
@@ -71,6 +74,7 @@ impl Around {
             seen: Box::default(),
             spans: Spans::new(1),
             jobs: Jobs::default(),
+            evidence: EvidenceQueue::default(),
             is_unsaved: false,
             polls_at: None,
             background: Vec::new(),

@@ -225,6 +225,9 @@ impl Subsystem for Database {
                 self.go_on(around, log, cluster);
             });
         });
+        around
+            .evidence
+            .take_from(&mut self.clients.offenders.evidence);
     }
 
     fn next_deadline(&self, around: &Around) -> Option<Instant> {

@@ -32,11 +32,13 @@ pub enum Reason {
     EchoLimit,
     /// By default, nothing else comes in.
     NotOffered,
+    /// A response to a threat keeps its source out.
+    Threat,
 }
 
 impl Reason {
     /// Rules count as one.
-    pub const KINDS: usize = 11;
+    pub const KINDS: usize = 12;
 
     pub const fn kind(self) -> usize {
         match self {
@@ -51,6 +53,7 @@ impl Reason {
             Self::EchoLimit => 8,
             Self::NotOffered => 9,
             Self::Inside => 10,
+            Self::Threat => 11,
         }
     }
 
@@ -67,6 +70,7 @@ impl Reason {
         "too many pings",
         "closed port",
         "loopback",
+        "threat",
     ];
 
     pub const fn name(self) -> &'static str {
@@ -76,7 +80,7 @@ impl Reason {
     /// The verdict when no rule decides.
     pub const fn default_verdict(self) -> Verdict {
         match self {
-            Self::EchoLimit | Self::NotOffered => Verdict::Deny,
+            Self::EchoLimit | Self::NotOffered | Self::Threat => Verdict::Deny,
             _ => Verdict::Allow,
         }
     }

@@ -16,6 +16,7 @@ mod decision;
 mod flow;
 mod flow_table;
 mod follow;
+mod guard;
 mod policy;
 mod rule;
 mod rules;
@@ -35,6 +36,7 @@ pub use flow_table::{FlowCounts, FlowTable};
 pub use policy::Offer;
 pub use rule::{PortRange, Prefix, Rule, Side, Verdict, protocol_name};
 pub use rules::{Entry, Hits, PathCounts};
+pub use shares::network_of;
 pub use tuple::{Hash, Tuple};
 pub use word_error::WordError;
 
@@ -48,6 +50,7 @@ use crate::base::token_bucket::TokenBucket;
 use crate::limits::FIREWALL_RULES_MAX;
 use core::net::IpAddr;
 use flow::{Grant, SYN, is_first};
+use guard::Guard;
 use policy::{Policy, icmp};
 use rules::Rules;
 
@@ -65,6 +68,7 @@ pub struct Firewall {
     echo: TokenBucket,
     rejects: TokenBucket,
     counts: Counts,
+    pub guard: Guard,
 }
 
 /// What a person can change.
@@ -107,6 +111,7 @@ impl Firewall {
             echo: TokenBucket::new(ECHO_PER_S, ECHO_BURST),
             rejects: TokenBucket::new(REJECTS_PER_S, REJECTS_BURST),
             counts: Counts::default(),
+            guard: Guard::new(),
         }
     }
 
@@ -203,6 +208,12 @@ impl Firewall {
         let decision = self.judge(facts, place);
         if decision.reason == Reason::Echo && self.echo.take(now, 1).is_err() {
             return by_default(Reason::EchoLimit);
+        }
+        if self.guard.keeps_out(now, facts, decision.reason) {
+            return Decision {
+                verdict: Verdict::Deny,
+                reason: Reason::Threat,
+            };
         }
         if decision.verdict != Verdict::Allow {
             return self

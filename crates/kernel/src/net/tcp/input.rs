@@ -110,6 +110,7 @@ impl Tcp {
             return;
         }
         if self.half_opens.is_full() {
+            self.requests_answered += 1;
             self.answer_by_cookie(now, flow, header);
             return;
         }
@@ -132,6 +133,7 @@ impl Tcp {
             repeats: 0,
         };
         if let Some(index) = self.half_opens.insert(half_open) {
+            self.requests_answered += 1;
             let hash = self.flows.hash(&flow);
             self.flows.insert(hash, Place::HalfOpen(index));
             self.to_answer.push(index);

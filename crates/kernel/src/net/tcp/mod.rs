@@ -85,6 +85,8 @@ pub struct Tcp {
     secret: Secret,
     pool: Chunks,
     counters: TcpCounters,
+    /// Requests for a connection that were answered.
+    requests_answered: u64,
     table: Table,
     flows: FlowTable,
     timers: Timers,
@@ -128,6 +130,7 @@ impl Tcp {
         Self {
             secret: Secret::new(secret),
             counters: TcpCounters::default(),
+            requests_answered: 0,
             table: Table::new(connections),
             flows: FlowTable::new(flows, (key as u64).rotate_left(32) ^ (key >> 64) as u64),
             timers: Timers::new(numbers),

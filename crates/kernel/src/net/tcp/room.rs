@@ -5,11 +5,13 @@
 //! never give way.
 
 use super::Tcp;
-use super::connection::{Standing, State};
+use super::connection::{Connection, Standing, State};
 use super::types::{ConnectionId, End, ListenerId};
 use super::view::ConnectionFilter;
 use crate::base::time::{Duration, Instant};
 use crate::net::fairness::is_greedy;
+use crate::net::firewall::network_of;
+use core::net::IpAddr;
 
 /// A connection without progress for so long gives way to anybody.
 const QUIET: Duration = Duration::from_secs(1);
@@ -201,11 +203,49 @@ impl Tcp {
         }
     }
 
+    /// Handshakes from outside that were begun, and those that were completed.
+    pub const fn handshakes(&self) -> (u64, u64) {
+        (self.requests_answered, self.counters.connections_accepted)
+    }
+
+    /// The client that holds most connections and their number, if they are at least so many.
+    pub fn greediest_client(&self, least: usize) -> Option<(IpAddr, usize)> {
+        let largest = (self.guests.count() >= least).then(|| self.guests.first_to_go())?;
+        let (member, _) = largest.filter(|(_, size)| *size >= least)?;
+        let group = self.table.get(member)?.group;
+        let clients = || {
+            let all = self.table.iter().map(|(_, it)| it);
+            all.filter(|it| it.group == group && it.standing == Standing::Guest)
+                .map(|it| network_of(it.flow.remote.address))
+        };
+        // Others may share its group: the majority vote of Boyer and Moore.
+        let (mut leader, mut lead) = (clients().next()?, 0_usize);
+        for client in clients() {
+            (leader, lead) = match lead {
+                _ if client == leader => (leader, lead + 1),
+                0 => (client, 1),
+                _ => (leader, lead - 1),
+            };
+        }
+        Some((leader, clients().filter(|it| *it == leader).count()))
+    }
+
+    /// Breaks off the connections that a client has opened; a network of IPv6 is one client.
+    pub fn kill_client(&mut self, client: IpAddr) {
+        self.kill_where(|it| {
+            it.standing == Standing::Guest && network_of(it.flow.remote.address) == client
+        });
+    }
+
     /// Breaks off connections because somebody says so.
     pub fn kill(&mut self, filter: ConnectionFilter) {
+        self.kill_where(|it| filter.matches(&it.view()));
+    }
+
+    fn kill_where(&mut self, is_meant: impl Fn(&Connection) -> bool) {
         for index in self.table.indexes() {
             let connection = self.table.get(index);
-            if connection.is_some_and(|it| it.is_listed && filter.matches(&it.view())) {
+            if connection.is_some_and(|it| it.is_listed && is_meant(it)) {
                 self.break_off(index);
                 self.counters.connections_killed += 1;
             }

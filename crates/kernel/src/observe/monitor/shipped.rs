@@ -3,7 +3,7 @@
 use crate::base::alert_rule::Rule;
 
 /// `docs/alerts.md` explains them.
-const RULES: [&str; 14] = [
+const RULES: [&str; 15] = [
     "memory-low memory_free_bytes < 5% of memory_total_bytes for 1m until 8% critical after 10m",
     "heap-full heap_used_bytes > 90% of heap_total_bytes for 30s until 85% critical after 10m",
     "disk-slow disk_latency > 200ms for 1m",
@@ -18,6 +18,7 @@ const RULES: [&str; 14] = [
     "traces-lost otlp_spans_dropped > 0/s quiet 10m",
     "logs-lost syslog_dropped > 0/s quiet 10m",
     "audit-broken audit_is_broken > 0 critical",
+    "threat threat_alerts > 0/s quiet 10m info",
 ];
 
 pub fn rules() -> impl Iterator<Item = Rule> {

@@ -65,6 +65,10 @@ words! {
         Comply = "comply",
         /// The trail continues the one of an earlier boot.
         Join = "join",
+        /// A response to a threat.
+        Respond = "respond",
+        /// Such a response was taken back, or its time was over.
+        Undo = "undo",
     }
     Outcome {
         Done = "done",

@@ -2,6 +2,7 @@
 //!
 //! Invariant: while a core runs its program, nothing of it is here.
 
+use super::conduct::Conduct;
 use super::links::Links;
 use super::outgoing::Outgoing;
 use super::printed::Printed;
@@ -115,6 +116,7 @@ pub struct Container {
     /// Its ending has not been told yet.
     pub is_news: bool,
     pub busy: Duration,
+    pub conduct: Conduct,
     /// Since it has last waited for something.
     burst: Duration,
     has_waited: bool,
@@ -165,6 +167,7 @@ impl Container {
             ending: Text::new(),
             is_news: false,
             busy: Duration::ZERO,
+            conduct: Conduct::default(),
             burst: Duration::ZERO,
             has_waited: false,
             memory_bytes: 0,

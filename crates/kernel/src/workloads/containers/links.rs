@@ -205,17 +205,20 @@ impl Link {
             streams,
             handlers,
         } = outside;
-        let mut take = |wanted, operation: fn(usize) -> Operation| {
+        let mut take = |meter: &mut Meter, wanted, operation: fn(usize) -> Operation| {
             meter.take((*now, handlers), self.port, wanted, operation)
         };
         let (id, mut has_moved) = (self.stream, false);
         while !connection.sent.is_empty() {
             let bytes = connection.sent.oldest();
             let wanted = bytes.len().min(streams.write_space(id));
-            let allowed = take(wanted, |bytes| Operation::NetworkSend { bytes })?;
+            let allowed = take(meter, wanted, |bytes| Operation::NetworkSend { bytes })?;
             let count = streams.write(id, &bytes[..allowed]);
             if count == 0 {
                 break;
+            }
+            if connection.is_outgoing {
+                meter.uploads.on_sent(&bytes[..count]);
             }
             connection.sent.skip(count);
             has_moved = true;
@@ -223,7 +226,7 @@ impl Link {
         loop {
             let bytes = streams.readable(id);
             let wanted = bytes.len().min(connection.received.space());
-            let count = take(wanted, |bytes| Operation::NetworkReceive { bytes })?;
+            let count = take(meter, wanted, |bytes| Operation::NetworkReceive { bytes })?;
             if count == 0 {
                 return Ok(has_moved);
             }

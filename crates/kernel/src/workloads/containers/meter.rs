@@ -1,5 +1,6 @@
 //! Holds a container's traffic to its own limit and to its tenant's rights.
 
+use super::conduct::Uploads;
 use crate::base::tenant::Tenant;
 use crate::base::time::Instant;
 use crate::base::token_bucket::TokenBucket;
@@ -16,6 +17,7 @@ pub struct Meter {
     /// Traffic is held back until then.
     pub held_until: Option<Instant>,
     pub bytes: u64,
+    pub uploads: Uploads,
 }
 
 /// The tenant may not use this connection, and waiting does not help.
@@ -28,6 +30,7 @@ impl Default for Meter {
             bucket: None,
             held_until: None,
             bytes: 0,
+            uploads: Uploads::default(),
         }
     }
 }

@@ -10,6 +10,7 @@ mod commands;
 #[cfg(target_os = "none")]
 mod compiler;
 pub mod compose;
+mod conduct;
 mod container;
 mod disk_key;
 mod docker;

@@ -4,6 +4,7 @@ use super::Containers;
 use super::container::{Body, Container, State};
 use super::links::Link;
 use super::pipe::Pipe;
+use crate::base::evidence::{Deed, Suspect, fingerprint};
 use crate::base::log::Level;
 use crate::base::tenant::Tenant;
 use crate::base::time::{Duration, Instant};
@@ -125,6 +126,7 @@ impl Containers {
     pub(super) fn dial(&mut self, around: &mut Around) {
         let now = around.now();
         for index in 0..self.all.len() {
+            self.all[index].watch_uploads(now, &mut around.evidence);
             self.all[index].look_up(around);
             while let Some((place, to)) = self.all[index].take_dialed(now) {
                 let port = to.port;
@@ -191,6 +193,9 @@ impl Containers {
         };
         if let Err(why) = allowed {
             self.counters.connections_denied += 1;
+            let deed = Deed::DeniedConnection(fingerprint(&[format!("{to}").as_bytes()]));
+            let suspect = Suspect::Container(settings.name.clone());
+            around.evidence.push(now, suspect, deed);
             around.note(
                 Level::Warn,
                 "containers",

@@ -235,7 +235,10 @@ pub(super) fn ask(
     }
     match answer {
         Ok(()) => Ok(0),
-        Err(Stop::Failed(errno)) => Ok(errno as i32),
+        Err(Stop::Failed(errno)) => {
+            world.count_failure(errno);
+            Ok(errno as i32)
+        }
         Err(stop) => Err(stop),
     }
 }

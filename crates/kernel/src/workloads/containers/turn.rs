@@ -7,6 +7,7 @@ use super::program::{Instance, Program, SLICE, Trouble, end_slices, set_alone};
 use super::secrets::Secrets;
 use super::{CONTAINERS_MAX, Containers};
 use crate::base::digest::Digest;
+use crate::base::evidence::EvidenceQueue;
 use crate::base::job::Order;
 use crate::base::log::Level;
 use crate::base::measurement::{Value, Visit, hand_out};
@@ -144,7 +145,7 @@ impl Containers {
     }
 
     /// Takes back what cores have run.
-    fn take_slices(&mut self, now: Instant) {
+    fn take_slices(&mut self, now: Instant, evidence: &mut EvidenceQueue) {
         for container in &mut self.all {
             let Body::Away(answer) = &container.body else {
                 continue;
@@ -156,7 +157,9 @@ impl Containers {
                     let exchange = &mut slice.instance.world_mut().exchange;
                     self.counters.requests_answered += core::mem::take(&mut exchange.answered);
                     self.counters.requests_failed += core::mem::take(&mut exchange.failed);
+                    let pause = container.watch_slice(now, &mut slice, evidence);
                     container.on_slice(now, slice);
+                    container.throttled_until = container.throttled_until.max(now + pause);
                 }
                 Some(Err(_)) => {
                     container.body = Body::Gone;
@@ -358,7 +361,7 @@ impl Subsystem for Containers {
         }
         self.secrets.key.step(around);
         self.release_tenants(around);
-        self.take_slices(around.now());
+        self.take_slices(around.now(), &mut around.evidence);
         self.keep_volumes(around);
         if self.all.is_empty() && self.migration.is_none() {
             return;

@@ -220,16 +220,9 @@ fn resume(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<T
 }
 
 fn set_paused(call: &Call<'_>, around: &mut Around, is_paused: bool) -> Result<(), Failure> {
-    let running = guest(call, around)?.running_mut()?;
-    match (
-        core::mem::replace(&mut running.is_paused, is_paused),
-        is_paused,
-    ) {
-        (true, true) => return Err("the machine is paused already".into()),
-        (false, false) => return Err("the machine is not paused".into()),
-        _ => around.get_mut::<Guests>().is_changed = true,
-    }
-    Ok(())
+    guest(call, around)?;
+    let guests = around.get_mut::<Guests>();
+    Ok(guests.set_paused(name_in(call), is_paused)?)
 }
 
 fn display(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {

@@ -11,6 +11,7 @@ mod arrival;
 mod claim;
 mod clock;
 mod commands;
+mod conduct;
 mod copies;
 mod devices;
 mod guest;

@@ -53,6 +53,8 @@ pub enum Dial {
 pub struct Connection {
     pub received: Queue<u8, WINDOW_BYTES>,
     pub sent: Queue<u8, WINDOW_BYTES>,
+    /// The program has opened it, on this node.
+    pub is_outgoing: bool,
     /// The client's address and the node's port, if it came over the network.
     pub ends: Option<(IpAddr, u16)>,
     /// Nothing more comes.

@@ -60,7 +60,7 @@ pub fn sock_connect(world: &mut World, guest: &mut Guest<'_>, call: &Arguments) 
                 address: address.map_err(|_| Errno::Invalid)?,
                 port: u16::try_from(call.int(2)).map_err(|_| Errno::Invalid)?,
             };
-            connection.dial = Dial::Wanted;
+            (connection.dial, connection.is_outgoing) = (Dial::Wanted, true);
             world.connections.dialed.push_back((place, to));
         }
     }

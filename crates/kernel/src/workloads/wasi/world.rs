@@ -34,6 +34,9 @@ pub struct World {
     pub open: Descriptors,
     pub connections: Connections,
     pub exchange: Exchange,
+    /// Calls that failed with `NotPermitted`, and with `Fault`, since the kernel has last looked.
+    pub forbidden_calls: u16,
+    pub bad_buffers: u16,
     random: Random,
     /// Bytes that the call that now waits has filled.
     random_filled: usize,
@@ -90,6 +93,8 @@ impl World {
             open: Descriptors::default(),
             connections: Connections::new(start.ports),
             exchange: Exchange::EMPTY,
+            forbidden_calls: 0,
+            bad_buffers: 0,
             random: Random(start.seed),
             random_filled: 0,
             transit: None,
@@ -122,6 +127,14 @@ impl World {
             });
         }
         world
+    }
+
+    pub const fn count_failure(&mut self, errno: Errno) {
+        match errno {
+            Errno::NotPermitted => self.forbidden_calls = self.forbidden_calls.saturating_add(1),
+            Errno::Fault => self.bad_buffers = self.bad_buffers.saturating_add(1),
+            _ => {}
+        }
     }
 
     pub fn now(&self) -> Instant {

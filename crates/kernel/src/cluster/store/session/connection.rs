@@ -101,8 +101,13 @@ impl Session {
         clients: &mut Clients,
     ) -> Result<(), Refusal> {
         let is_right = node.password.is_none_or(|expected| expected.is(password));
+        let peer = self.peer.map(|peer| peer.ip());
         if !is_right || user != b"default" {
-            let peer = self.peer.map(|peer| peer.ip());
+            if let Some(peer) = peer {
+                clients
+                    .offenders
+                    .report_wrong(peer, node.now, &[user, password]);
+            }
             if peer.is_some_and(|peer| clients.offenders.on_wrong(peer, node.now)) {
                 // Others from there get their turn.
                 self.phase = Phase::Closing;
@@ -110,6 +115,9 @@ impl Session {
             return Err(Refusal::Other(
                 "WRONGPASS invalid username-password pair or user is disabled.",
             ));
+        }
+        if let Some(peer) = peer.filter(|_| node.password.is_some()) {
+            clients.offenders.report_right(peer, node.now);
         }
         self.is_authenticated = true;
         Ok(())

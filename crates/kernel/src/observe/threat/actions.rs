@@ -1,0 +1,312 @@
+//! Takes responses and takes them back, within limits that keep an attacker from using them.
+
+use super::signs::{Response, Sign};
+use super::{THREAT_ACTIONS_MAX, Threats};
+use crate::base::evidence::{Suspect, ThreatMode};
+use crate::base::machine::PowerAction;
+use crate::base::subject::Subject;
+use crate::base::time::{Duration, Instant};
+use crate::base::token_bucket::TokenBucket;
+use crate::cluster::Cluster;
+use crate::cluster::transport::PeerState;
+use crate::net::firewall::network_of;
+use crate::net::network::Network;
+use crate::security::Security;
+use crate::security::audit::{Event, Kind, Level, Verb};
+use crate::subsystem::Around;
+use crate::workloads::containers::Containers;
+use crate::workloads::guests::Guests;
+use alloc::string::ToString;
+use alloc::vec::Vec;
+use core::fmt;
+use core::net::IpAddr;
+
+/// Addresses change hands, and a mistake about one must end by itself.
+const HELD_FOR: Duration = Duration::from_secs(600);
+/// The time to undo a shutdown.
+const SHUTDOWN_AFTER: Duration = Duration::from_secs(10);
+const OPERATOR_FOR: Duration = Duration::from_secs(7 * 86_400);
+/// New connections a second of an address, or percent of a core of a container; each repetition halves it.
+const THROTTLE_FIRST: u64 = 20;
+const THROTTLE_LEAST: u64 = 2;
+
+pub struct Request {
+    pub at: Instant,
+    pub by: Subject,
+    /// The sign and its amount; `None` for a command.
+    pub finding: Option<(Sign, u64)>,
+    pub suspect: Suspect,
+    pub response: Response,
+}
+
+impl fmt::Display for Request {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let response = self.response.name();
+        match self.finding {
+            Some((sign, amount)) => {
+                write!(
+                    f,
+                    "{response} for {} ({amount} {})",
+                    sign.name(),
+                    sign.unit()
+                )
+            }
+            None => write!(f, "{response} by hand"),
+        }
+    }
+}
+
+impl Request {
+    pub fn audit(&self, around: &mut Around, number: u64) {
+        let text = format_args!("threat {number}: {self}");
+        audit(around, (self.by, Verb::Respond), &self.suspect, text);
+    }
+}
+
+fn audit(
+    around: &mut Around,
+    (by, verb): (Subject, Verb),
+    suspect: &Suspect,
+    text: fmt::Arguments<'_>,
+) {
+    let event = Event::new(Kind::Security, verb, &suspect.to_string());
+    let (now, event) = (around.now(), event.level(Level::Warning).by(by).text(text));
+    around.get_mut::<Security>().audit.append(now, event);
+}
+
+/// A response that is in force.
+pub struct Action {
+    /// Of its latest event.
+    pub number: u64,
+    pub response: Response,
+    pub suspect: Suspect,
+    /// `None` until somebody undoes it.
+    pub until: Option<Instant>,
+    /// Of a throttle.
+    pub rate: u64,
+}
+
+impl Threats {
+    pub(super) fn action(&self, response: Response, suspect: &Suspect) -> Option<usize> {
+        let mut all = self.actions.iter();
+        all.position(|it| it.response == response && it.suspect == *suspect)
+    }
+
+    /// Addresses that are never kept out, with the reason.
+    pub(super) fn protected(&self, around: &Around) -> Vec<(IpAddr, &'static str)> {
+        let now = around.now();
+        let operators = self
+            .operators
+            .iter()
+            .filter(|(_, at)| now < *at + OPERATOR_FOR);
+        let operators = operators.map(|(address, _)| (*address, "the address has shown the token"));
+        let routes = around.get::<Network>().view().routes();
+        let gateways = routes.filter_map(|it| Some((it.gateway?, "the address is a gateway")));
+        let peers = around.get::<Cluster>().peers();
+        let peers = peers.filter(|it| matches!(it.state, PeerState::Joined | PeerState::Gone));
+        let peers = peers.map(|it| (it.address.address, "the address is a node of the cluster"));
+        let all = operators.chain(gateways).chain(peers);
+        all.map(|(address, why)| (network_of(address), why))
+            .collect()
+    }
+
+    fn check_address(&self, around: &Around, address: IpAddr) -> Result<(), &'static str> {
+        let mut interfaces = around.get::<Network>().view().interfaces();
+        // The network of IPv6's loopback address is the unspecified one.
+        if address.is_loopback()
+            || address.is_unspecified()
+            || interfaces.any(|(_, it)| it.has_address(address))
+        {
+            return Err("the address is this node's");
+        }
+        let mut protected = self.protected(around).into_iter();
+        protected
+            .find(|it| it.0 == address)
+            .map_or(Ok(()), |(_, why)| Err(why))
+    }
+
+    /// May the kernel take a response by itself?
+    pub(super) fn check_automatic(
+        &self,
+        around: &Around,
+        request: &Request,
+    ) -> Result<(), &'static str> {
+        let (response, suspect) = (request.response, &request.suspect);
+        // Forged scans must not use up the room for real actions.
+        let room = match response {
+            Response::Log | Response::Alert => return Ok(()),
+            Response::Monitor => THREAT_ACTIONS_MAX / 4,
+            _ => THREAT_ACTIONS_MAX * 3 / 4,
+        };
+        if self.mode != ThreatMode::Respond {
+            return Err("the mode is alert");
+        }
+        if self.actions.len() >= room && self.action(response, suspect).is_none() {
+            return Err("too many responses are in force");
+        }
+        match (response, suspect) {
+            (Response::Quarantine | Response::Kill, Suspect::Container(name))
+                if around.get::<Containers>().has_clients(name) =>
+            {
+                Err("its clients may have caused it")
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Puts a response into force; `record` follows.
+    pub(super) fn take(
+        &mut self,
+        around: &mut Around,
+        request: &Request,
+    ) -> Result<(), &'static str> {
+        let (response, suspect) = (request.response, &request.suspect);
+        if matches!(response, Response::Log | Response::Alert) {
+            return Ok(());
+        }
+        let before = self.action(response, suspect);
+        if before.is_none() && self.actions.len() == THREAT_ACTIONS_MAX {
+            self.actions_refused += 1;
+            return Err("too many responses are in force; undo one");
+        }
+        let halved = |index: usize| (self.actions[index].rate / 2).max(THROTTLE_LEAST);
+        let rate = before.map_or(THROTTLE_FIRST, halved);
+        let lasts = match (response, suspect) {
+            (Response::Monitor, _) => Some(HELD_FOR),
+            (
+                Response::Throttle | Response::Disconnect | Response::Block,
+                Suspect::Address(address),
+            ) => {
+                self.check_address(around, *address)?;
+                if response != Response::Throttle {
+                    around.get_mut::<Network>().tcp_mut().kill_client(*address);
+                }
+                if response == Response::Disconnect {
+                    return Ok(());
+                }
+                Some(HELD_FOR)
+            }
+            (Response::LockDown, Suspect::Node) => Some(HELD_FOR),
+            (Response::Shutdown, Suspect::Node) => Some(SHUTDOWN_AFTER),
+            _ => {
+                restrain(around, request.by, (response, suspect), Some(rate))?;
+                None
+            }
+        };
+        before.map(|index| self.actions.remove(index));
+        self.actions.push(Action {
+            number: self.next_number(),
+            response,
+            suspect: suspect.clone(),
+            until: lasts.map(|it| request.at + it),
+            rate,
+        });
+        self.on_actions_changed(around);
+        Ok(())
+    }
+
+    /// Takes a response back. What its suspect does now counts as usual; says what could not be restored.
+    pub(super) fn undo(
+        &mut self,
+        around: &mut Around,
+        by: Subject,
+        number: u64,
+    ) -> Result<Option<&'static str>, &'static str> {
+        let index = self.actions.iter().position(|it| it.number == number);
+        let index = index.ok_or("no response with that number is in force; see threat status")?;
+        let Action {
+            response, suspect, ..
+        } = self.actions.remove(index);
+        let is_workload = matches!(suspect, Suspect::Container(_) | Suspect::Machine(_));
+        let trouble = match is_workload && response.is_action() {
+            true => restrain(around, by, (response, &suspect), None).err(),
+            false => None,
+        };
+        self.accept(&suspect);
+        self.on_actions_changed(around);
+        let text = format_args!("threat {number}: {} undone", response.name());
+        audit(around, (by, Verb::Undo), &suspect, text);
+        Ok(trouble)
+    }
+
+    /// Forgives a suspect, and learns its baselines further.
+    pub(super) fn accept(&mut self, suspect: &Suspect) {
+        self.tallies.iter_mut().for_each(|it| it.forget(suspect));
+        for watch in &mut self.watches {
+            // All clients share one baseline.
+            let is_shared = watch.sign == Sign::Hoarding && matches!(suspect, Suspect::Address(_));
+            if is_shared || watch.suspect == *suspect {
+                watch.baseline.accept();
+            }
+        }
+    }
+
+    #[cold]
+    pub(super) fn expire(&mut self, around: &mut Around, now: Instant) {
+        let is_over = |it: &mut Action| it.until.is_some_and(|until| until <= now);
+        for action in self.actions.extract_if(.., is_over) {
+            if action.response == Response::Shutdown {
+                around.want_power(PowerAction::PowerOff);
+                continue;
+            }
+            let text = format_args!(
+                "threat {}: {} expired",
+                action.number,
+                action.response.name()
+            );
+            audit(around, (Subject::KERNEL, Verb::Undo), &action.suspect, text);
+        }
+        self.on_actions_changed(around);
+    }
+
+    /// Tells the firewall whom to keep out.
+    fn on_actions_changed(&mut self, around: &mut Around) {
+        self.expires_at = self.actions.iter().filter_map(|it| it.until).min();
+        let is_closed =
+            |it: &Action| matches!(it.response, Response::LockDown | Response::Shutdown);
+        let only = self.actions.iter().any(is_closed).then(|| {
+            let protected = self.protected(around).into_iter();
+            protected.map(|(address, _)| address).collect()
+        });
+        let hosts = self
+            .actions
+            .iter()
+            .filter_map(|it| match (it.response, &it.suspect) {
+                (Response::Block, Suspect::Address(address)) => Some((*address, None)),
+                (Response::Throttle, Suspect::Address(address)) => {
+                    Some((*address, Some(TokenBucket::new(it.rate, it.rate))))
+                }
+                _ => None,
+            });
+        let guard = &mut around.get_mut::<Network>().firewall_mut().guard;
+        (guard.hosts, guard.only) = (hosts.collect(), only);
+    }
+}
+
+/// Does something to a workload, or takes it back if there is no rate.
+fn restrain(
+    around: &mut Around,
+    by: Subject,
+    action: (Response, &Suspect),
+    rate: Option<u64>,
+) -> Result<(), &'static str> {
+    let (now, is_on) = (around.now(), rate.is_some());
+    match action {
+        (Response::Throttle, Suspect::Container(name)) => {
+            around.get_mut::<Containers>().cap_processor(name, rate)
+        }
+        (Response::Quarantine, Suspect::Container(name)) => {
+            around.get_mut::<Containers>().set_paused(now, name, is_on)
+        }
+        (Response::Kill, Suspect::Container(name)) => {
+            around.get_mut::<Containers>().set_stopped(now, name, is_on)
+        }
+        (Response::Quarantine, Suspect::Machine(name)) => {
+            around.get_mut::<Guests>().set_paused(name, is_on)
+        }
+        (Response::Kill, Suspect::Machine(name)) => {
+            around.get_mut::<Guests>().set_stopped(by, name, is_on)
+        }
+        _ => Err("that response does not apply to that target; see help threat"),
+    }
+}

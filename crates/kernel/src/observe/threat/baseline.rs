@@ -1,0 +1,113 @@
+//! Learns the usual level of something, and notices when it stays far above.
+//!
+//! The level is the average of about the last 8 samples, and the baseline its highest value. What exceeds twice the
+//! baseline plus a floor is added up, and what stays below is taken off again (a cumulative sum, after Page).
+//!
+//! Invariant: after the time of learning, the baseline rises slowly and only while nothing is in excess, so an attacker
+//! cannot teach it quickly.
+
+use crate::base::time::Duration;
+
+/// Levels are kept in 1/65536 of their unit.
+const FRACTION_BITS: u32 = 16;
+const AVERAGED: u64 = 8;
+/// The baseline doubles in 12 minutes at the fastest, and halves in about a week.
+const RISE_OVER: u64 = 1 << 10;
+const FALL_OVER: u64 = 1 << 20;
+
+#[derive(Clone, Copy)]
+pub struct Allowance {
+    /// Is never too much.
+    pub floor: u64,
+    /// The excess that is reported, in units times seconds.
+    pub budget: u64,
+    pub learning_seconds: u32,
+}
+
+#[derive(Clone, Copy, Default)]
+pub struct Baseline {
+    level: u64,
+    usual: u64,
+    excess: u64,
+    watched: Duration,
+}
+
+impl Baseline {
+    /// Takes the amount a second over a span; says whether the budget is used up, which then begins anew.
+    pub fn add(&mut self, amount: u64, span: Duration, allowance: Allowance) -> bool {
+        let amount = amount.min(u64::from(u32::MAX)) << FRACTION_BITS;
+        self.level = (self.level * (AVERAGED - 1) + amount) / AVERAGED;
+        let is_learning = self.is_learning(allowance);
+        self.watched = self.watched.plus(span);
+        if is_learning {
+            self.usual = self.usual.max(self.level);
+            return false;
+        }
+        let limit = self.limit_scaled(allowance);
+        self.excess = (self.excess + self.level).saturating_sub(limit);
+        if self.excess == 0 {
+            let highest = self.usual + limit / 2 / RISE_OVER;
+            self.usual = (self.usual - self.usual / FALL_OVER).max(self.level.min(highest));
+        }
+        let is_over = self.excess >> FRACTION_BITS >= allowance.budget;
+        if is_over {
+            self.excess = 0;
+        }
+        is_over
+    }
+
+    /// What is seen now is usual.
+    pub fn accept(&mut self) {
+        (self.usual, self.excess) = (self.usual.max(self.level), 0);
+        self.watched = Duration::ZERO;
+    }
+
+    pub const fn is_learning(&self, allowance: Allowance) -> bool {
+        self.watched.as_millis() < allowance.learning_seconds as u64 * 1000
+    }
+
+    const fn limit_scaled(&self, allowance: Allowance) -> u64 {
+        2 * self.usual + (allowance.floor << FRACTION_BITS)
+    }
+
+    /// The level, the baseline, and the level from which on there is an excess.
+    pub fn view(&self, allowance: Allowance) -> [u64; 3] {
+        [self.level, self.usual, self.limit_scaled(allowance)].map(|it| it >> FRACTION_BITS)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const ALLOWANCE: Allowance = Allowance {
+        floor: 10,
+        budget: 1000,
+        learning_seconds: 100,
+    };
+
+    fn first_alarm(amount: impl Fn(u64) -> u64) -> Option<u64> {
+        let mut baseline = Baseline::default();
+        (0..20_000).find(|at| baseline.add(amount(*at), Duration::from_secs(1), ALLOWANCE))
+    }
+
+    #[test]
+    fn bursts_that_were_learned_are_usual_and_new_ones_are_not() {
+        let burst = |at: u64| if at % 3600 < 20 { 500 } else { 0 };
+        assert_eq!(first_alarm(burst), None);
+        let alarm = first_alarm(|at| burst(at + 1800));
+        assert!(matches!(alarm, Some(1800..1820)), "{alarm:?}");
+    }
+
+    #[test]
+    fn slow_growth_is_learned_and_doubling_each_minute_is_not() {
+        assert_eq!(first_alarm(|at| 100 + at / 20), None);
+        let alarm = first_alarm(|at| 100 << (at.saturating_sub(100) / 60).min(20));
+        assert!(matches!(alarm, Some(..300)), "{alarm:?}");
+    }
+
+    #[test]
+    fn the_largest_amounts_overflow_nothing() {
+        assert_eq!(first_alarm(|_| u64::MAX), None);
+    }
+}

@@ -1,0 +1,200 @@
+//! `threat`: what looks like an attack, and what is done about it.
+
+use super::Threats;
+use super::actions::Request;
+use super::signs::{CATEGORIES, Response, Test};
+use crate::base::evidence::{Suspect, ThreatMode};
+use crate::base::report::Report;
+use crate::base::subject::Subject;
+use crate::net::firewall::network_of;
+use crate::net::network::Network;
+use crate::subsystem::*;
+use crate::workloads::name;
+use alloc::format;
+use alloc::vec::Vec;
+
+const TARGET: Argument = required("TARGET", Word::Text);
+const RESPONSE: Argument = required("RESPONSE", Word::Keyword(&Response::NAMES));
+const NUMBER: Argument = required(
+    "NUMBER",
+    Word::Number {
+        least: 1,
+        most: u32::MAX as u64,
+    },
+);
+
+pub const ROWS: Rows = &[command(
+    Group::Security,
+    "threat",
+    "detect attacks and respond to them",
+    "TARGET is an IP address, container:NAME, vm:NAME or node. An address can be throttled, disconnected or blocked; a \
+     container throttled; a container or a virtual machine quarantined (paused) or killed; the node locked down or shut \
+     down. The kernel acts by itself only in the mode respond.",
+    actions! {
+        "status" [] "show what is watched, and the responses in force", AUDIT, look(status);
+        "events" [] "list the latest threats and responses", AUDIT, look(events);
+        "baselines" [] "show what is usual for the node and each workload", AUDIT, look(baselines);
+        "respond" [RESPONSE, TARGET] "take a response by hand", ADMINISTER, change(respond);
+        "undo" [NUMBER] "take a response back", ADMINISTER, change(undo);
+        "accept" [TARGET] "treat what a target does now as usual", ADMINISTER, change(accept);
+        "mode" [required("MODE", Word::Keyword(&ThreatMode::NAMES))]
+            "choose what is done about threats, until the next boot", ADMINISTER, change(mode);
+    },
+)];
+
+fn status(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
+    let threats = around.get::<Threats>();
+    report
+        .fields("threats")
+        .text("mode", ThreatMode::NAMES[threats.mode as usize])
+        .counters(&threats.counters)
+        .count(
+            "packets_kept_out",
+            around.get::<Network>().firewall().guard.dropped,
+        )
+        .value("slowest_response_ns", threats.slowest);
+    let mut table = report.table("categories", columns![category detected signs]);
+    for (category, signs) in CATEGORIES {
+        let detected = signs.iter().map(|it| threats.by_sign[*it as usize]);
+        let names = signs
+            .iter()
+            .map(|it| it.name())
+            .collect::<Vec<_>>()
+            .join(" ");
+        match signs {
+            [] => table.row(cells! { category, None::<u64>, "not watched: no signal" }),
+            _ => table.row(cells! { category, detected.sum::<u64>(), names.as_str() }),
+        };
+    }
+    let mut table = report.table("in force", columns![number response target ends]);
+    for action in &threats.actions {
+        let response = match (action.response, &action.suspect) {
+            (Response::Throttle, Suspect::Address(_)) => format!("throttle to {}/s", action.rate),
+            (Response::Throttle, _) => format!("throttle to {}%", action.rate),
+            (response, _) => response.name().into(),
+        };
+        let ends = action.until.map_or("when undone".into(), |until| {
+            format!(
+                "in {} s",
+                until.since(around.now()).as_millis().div_ceil(1000)
+            )
+        });
+        table.row(cells! {
+            action.number, response.as_str(), format_args!("{}", action.suspect), ends.as_str()
+        });
+    }
+    Ok(())
+}
+
+fn events(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
+    let columns = columns![number at_ns sign target evidence response took_ns withheld];
+    let mut table = report.table("events", columns);
+    for event in around.get::<Threats>().events() {
+        let evidence = event
+            .sign
+            .map(|it| format!("{} {}", event.amount, it.unit()));
+        let withheld = event.sign.zip(event.withheld);
+        let withheld = withheld.map(|(sign, why)| format!("{}: {why}", sign.response().name()));
+        table.row(cells! {
+            event.number,
+            event.at,
+            event.sign.map_or("by hand", |it| it.name()),
+            format_args!("{}", event.suspect),
+            evidence.as_deref().unwrap_or_default(),
+            event.response.name(),
+            event.took,
+            withheld.as_deref().unwrap_or_default()
+        });
+    }
+    Ok(())
+}
+
+fn baselines(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
+    let mut table = report.table(
+        "baselines",
+        columns![target sign now usual limit unit state],
+    );
+    for watch in &around.get::<Threats>().watches {
+        if let Test::Baseline(allowance) = watch.sign.test() {
+            let [level, usual, limit] = watch.baseline.view(allowance);
+            let state = match watch.baseline.is_learning(allowance) {
+                true => "learning",
+                false if level > limit => "above",
+                false => "normal",
+            };
+            table.row(cells! {
+                format_args!("{}", watch.suspect), watch.sign.name(), level, usual, limit,
+                watch.sign.unit(), state
+            });
+        }
+    }
+    Ok(())
+}
+
+fn target(call: &Call<'_>, index: usize) -> Result<Suspect, Failure> {
+    let word = call.text(index).unwrap_or_default();
+    let suspect = match word.split_once(':') {
+        Some(("container", name)) => name::parse(name).map(Suspect::Container),
+        Some(("vm", name)) => name::parse(name).map(Suspect::Machine),
+        _ if word == "node" => Some(Suspect::Node),
+        _ => word.parse().ok().map(|it| Suspect::Address(network_of(it))),
+    };
+    let suspect = suspect.or_else(|| Subject::parse(word).map(Suspect::Subject));
+    suspect.ok_or_else(|| {
+        Failure::malformed(format_args!(
+            "invalid TARGET \"{}\"; expected an IP address, container:NAME, vm:NAME or node",
+            shown(word)
+        ))
+    })
+}
+
+fn respond(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
+    let request = Request {
+        at: around.now(),
+        by: call.subject,
+        finding: None,
+        suspect: target(call, 1)?,
+        response: call
+            .text(0)
+            .and_then(Response::parse)
+            .ok_or_else(|| call.misses(0))?,
+    };
+    around.with(|threats: &mut Threats, around| {
+        threats.take(around, &request)?;
+        let number = threats.next_number();
+        let (response, suspect) = (request.response, &request.suspect);
+        let hint = threats
+            .action(response, suspect)
+            .map(|_| format!("; threat undo {number} takes it back"));
+        let text = format_args!("{} {suspect}{}", response.name(), hint.unwrap_or_default());
+        report.text("").line(text);
+        threats.record(around, request, None);
+        Ok(Then::Done)
+    })
+}
+
+fn undo(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
+    let number = call.number(0).unwrap_or_default();
+    let trouble =
+        around.with(|threats: &mut Threats, around| threats.undo(around, call.subject, number))?;
+    let mut text = report.text("");
+    match trouble {
+        None => text.line("undone"),
+        Some(why) => text.line(format_args!("no longer in force, but not restored: {why}")),
+    };
+    Ok(Then::Done)
+}
+
+fn accept(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
+    let suspect = target(call, 0)?;
+    around.get_mut::<Threats>().accept(&suspect);
+    report.text("").line(format_args!("accepted {suspect}"));
+    Ok(Then::Done)
+}
+
+fn mode(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
+    let word = call.text(0).unwrap_or_default();
+    around.get_mut::<Threats>().mode = ThreatMode::parse(word)?;
+    report.text("").line(format_args!("mode {word}"));
+    Ok(Then::Done)
+}

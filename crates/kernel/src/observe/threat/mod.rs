@@ -1,0 +1,286 @@
+//! The threat monitor: recognises attacks, records them, and responds if it may.
+//!
+//! Failures come as evidence in the tick in which they happen; levels are sampled in a tick that happens anyway.
+//!
+//! Limits: those below and in `tally.rs`.
+//! Invariant: evidence that can be forged leads to no action.
+
+mod actions;
+mod baseline;
+mod commands;
+mod sampling;
+mod signs;
+mod tally;
+
+pub use signs::{Response, Sign};
+
+use self::actions::{Action, Request};
+use self::sampling::{PERIOD, Watch};
+use self::signs::Test;
+use self::tally::{Attempt, THREAT_TALLIES_MAX, Tallies};
+use crate::base::evidence::{self, Deed, EVIDENCE_MAX, Evidence, Suspect, ThreatMode};
+use crate::base::log::Level;
+use crate::base::measurement::Visit;
+use crate::base::metric::Usage;
+use crate::base::subject::Subject;
+use crate::base::time::{Duration, Instant};
+use crate::base::token_bucket::TokenBucket;
+use crate::subsystem::{Around, Entry, Subsystem};
+use alloc::boxed::Box;
+use alloc::collections::VecDeque;
+use alloc::vec::Vec;
+use core::net::IpAddr;
+
+limits! {
+    /// Threats and responses that `threat events` shows; the audit trail has older ones.
+    THREAT_EVENTS_MAX = 128;
+    /// Responses that are in force; automatic ones take three quarters at most.
+    THREAT_ACTIONS_MAX = 64;
+    /// Addresses that are never locked out, because they have shown the token.
+    THREAT_OPERATORS_MAX = 64;
+}
+
+pub const ENTRY: Entry = Entry {
+    commands: &[commands::ROWS],
+    limits: &[OWN, tally::OWN, evidence::OWN],
+    ..Entry::of(|around| Box::new(Threats::new(around)))
+};
+
+/// The same sign of the same suspect is one event for so long.
+const REPEATED_AFTER: Duration = Duration::from_secs(60);
+/// Forged scans could fill the audit trail: after a burst, one is reported in so many seconds.
+const SCAN_SECONDS: u64 = 30;
+const SCANS_BURST: u64 = 8;
+
+counters! {
+    /// What the threat monitor has done.
+    pub struct Counters: "threat" {
+        /// Threats that were recognised.
+        detected,
+        /// Threats that somebody should look at.
+        alerts,
+        /// Responses that a suspect notices, such as a block.
+        actions,
+        /// Automatic responses that a limit has prevented.
+        withheld,
+        /// Port scans that were not reported, because there were too many.
+        unreported,
+    }
+}
+
+pub struct Event {
+    pub number: u64,
+    /// When the evidence was complete, or the command was given.
+    pub at: Instant,
+    /// `None` for a response by hand.
+    pub sign: Option<Sign>,
+    pub suspect: Suspect,
+    pub amount: u64,
+    pub response: Response,
+    /// Why the response of the sign was not taken.
+    pub withheld: Option<&'static str>,
+    /// From `at` until the response was in force and audited.
+    pub took: Duration,
+}
+
+pub struct Threats {
+    mode: ThreatMode,
+    /// For evidence that needs a connection or a program, and for the rest.
+    tallies: [Tallies; 2],
+    watches: Vec<Watch>,
+    sampled_at: Instant,
+    handshakes: (u64, u64),
+    is_audit_broken: bool,
+    /// With when each has last shown the token, the oldest first.
+    operators: Vec<(IpAddr, Instant)>,
+    events: VecDeque<Event>,
+    actions: Vec<Action>,
+    /// When the first of the actions ends.
+    expires_at: Option<Instant>,
+    actions_refused: u64,
+    scans: TokenBucket,
+    by_sign: [u64; Sign::COUNT],
+    slowest: Option<Duration>,
+    counters: Counters,
+}
+
+impl Threats {
+    fn new(around: &Around) -> Self {
+        Self {
+            mode: around.boot().config.threat,
+            tallies: Default::default(),
+            watches: Vec::new(),
+            sampled_at: around.now(),
+            handshakes: (0, 0),
+            is_audit_broken: false,
+            operators: Vec::new(),
+            events: VecDeque::new(),
+            actions: Vec::new(),
+            expires_at: None,
+            actions_refused: 0,
+            scans: TokenBucket::new(1, SCANS_BURST * SCAN_SECONDS),
+            by_sign: [0; Sign::COUNT],
+            slowest: None,
+            counters: Counters::default(),
+        }
+    }
+
+    /// The latest, oldest first.
+    pub fn events(&self) -> impl Iterator<Item = &Event> {
+        self.events.iter()
+    }
+
+    #[cold]
+    fn on_evidence(&mut self, around: &mut Around, evidence: Evidence) {
+        let Evidence { at, suspect, deed } = evidence;
+        let (sign, attempt) = match deed {
+            Deed::RightSecret => return self.on_operator(at, &suspect),
+            _ if self.mode == ThreatMode::Off => return,
+            Deed::WrongSecret(guess) => (Sign::Guessing, Attempt::Of(guess)),
+            Deed::ClosedPort(port) => (Sign::PortScan, Attempt::Of(port)),
+            Deed::DeniedCommand(name) => (Sign::DeniedCommands, Attempt::Of(name)),
+            Deed::DeniedConnection(to) => (Sign::DeniedConnections, Attempt::Of(to)),
+            Deed::ForbiddenCalls(times) => (Sign::ForbiddenCalls, Attempt::Times(times)),
+            Deed::BadBuffers(times) => (Sign::BadBuffers, Attempt::Times(times)),
+            Deed::MemoryTrap => (Sign::MemoryTraps, Attempt::Times(1)),
+            Deed::MiningProtocol => (Sign::MiningProtocol, Attempt::Times(1)),
+        };
+        self.count(around, at, (sign, suspect), attempt);
+        if sign == Sign::Guessing {
+            self.count(around, at, (Sign::Spraying, Suspect::Node), attempt);
+        }
+    }
+
+    fn on_operator(&mut self, at: Instant, suspect: &Suspect) {
+        if let Suspect::Address(address) = suspect {
+            // Its wrong ones were typing errors.
+            self.tallies[0].forget(suspect);
+            self.operators.retain(|(other, _)| other != address);
+            if self.operators.len() == THREAT_OPERATORS_MAX {
+                self.operators.remove(0);
+            }
+            self.operators.push((*address, at));
+        }
+    }
+
+    fn count(&mut self, around: &mut Around, at: Instant, case: (Sign, Suspect), attempt: Attempt) {
+        let (sign, suspect) = (case.0, &case.1);
+        let Test::Tally(mut tolerance) = sign.test() else {
+            return;
+        };
+        if !sign.is_forgeable() && self.action(Response::Monitor, suspect).is_some() {
+            tolerance.limit = tolerance.limit.div_ceil(2);
+        }
+        let tallies = &mut self.tallies[usize::from(sign.is_forgeable())];
+        if let Some(count) = tallies.add(at, (sign, suspect), attempt, tolerance) {
+            self.on_finding(around, at, case, count.into());
+        }
+    }
+
+    fn on_finding(&mut self, around: &mut Around, at: Instant, case: (Sign, Suspect), amount: u64) {
+        let (sign, suspect) = case;
+        let mut recent = self
+            .events
+            .iter()
+            .rev()
+            .take_while(|it| at < it.at + REPEATED_AFTER);
+        // A suspect who goes on after an action was undone gets a new event at once.
+        let is_same = |it: &Event| {
+            let is_over = it.response.is_action() && self.action(it.response, &suspect).is_none();
+            it.sign == Some(sign) && it.suspect == suspect && !is_over
+        };
+        if recent.any(is_same) {
+            return;
+        }
+        if sign == Sign::PortScan && self.scans.take(at, SCAN_SECONDS).is_err() {
+            self.counters.unreported += 1;
+            return;
+        }
+        let mut request = Request {
+            at,
+            by: Subject::KERNEL,
+            finding: Some((sign, amount)),
+            suspect,
+            response: sign.response(),
+        };
+        let allowed = self.check_automatic(around, &request);
+        let withheld = allowed.and_then(|()| self.take(around, &request)).err();
+        if withheld.is_some() {
+            request.response = Response::Alert;
+            self.counters.withheld += u64::from(self.mode == ThreatMode::Respond);
+        }
+        self.counters.detected += 1;
+        self.by_sign[sign as usize] += 1;
+        self.record(around, request, withheld);
+    }
+
+    /// The number that the next event gets.
+    fn next_number(&self) -> u64 {
+        self.events.back().map_or(1, |last| last.number + 1)
+    }
+
+    fn record(&mut self, around: &mut Around, request: Request, withheld: Option<&'static str>) {
+        let (number, response) = (self.next_number(), request.response);
+        request.audit(around, number);
+        let took = around.now().since(request.at);
+        self.counters.alerts += u64::from(response != Response::Log);
+        self.counters.actions += u64::from(response.is_action());
+        self.slowest = self.slowest.max(request.finding.map(|_| took));
+        let level = match response {
+            Response::Log => Level::Info,
+            _ => Level::Warn,
+        };
+        let text = format_args!("{}: {request}; see threat events", request.suspect);
+        around.note(level, "threat", text);
+        if self.events.len() == THREAT_EVENTS_MAX {
+            self.events.pop_front();
+        }
+        self.events.push_back(Event {
+            number,
+            at: request.at,
+            sign: request.finding.map(|(sign, _)| sign),
+            suspect: request.suspect,
+            amount: request.finding.map_or(0, |(_, amount)| amount),
+            response,
+            withheld,
+            took,
+        });
+    }
+}
+
+impl Subsystem for Threats {
+    /// After the commands of a tick, and before the network sends.
+    fn send(&mut self, around: &mut Around) {
+        while let Some(evidence) = around.evidence.pop() {
+            self.on_evidence(around, evidence);
+        }
+        let now = around.now();
+        if self.expires_at.is_some_and(|at| at <= now) {
+            self.expire(around, now);
+        }
+        if now >= self.sampled_at + PERIOD && self.mode != ThreatMode::Off {
+            self.sample(around, now);
+        }
+    }
+
+    fn next_deadline(&self, around: &Around) -> Option<Instant> {
+        match around.evidence.is_empty() {
+            true => self.expires_at,
+            false => Some(Instant::ZERO),
+        }
+    }
+
+    fn visit_usages(&self, around: &Around, visit: &mut dyn FnMut(&Usage)) {
+        let tallies = self.tallies.iter().map(Tallies::used).max().unwrap_or(0);
+        visit(&usage!(THREAT_EVENTS_MAX, used: self.events.len()).ring());
+        visit(&usage!(THREAT_ACTIONS_MAX, used: self.actions.len(), refused: self.actions_refused));
+        visit(&usage!(THREAT_OPERATORS_MAX, used: self.operators.len()).ring());
+        visit(&usage!(THREAT_TALLIES_MAX, used: tallies).ring());
+        let evidence = &around.evidence;
+        visit(&usage!(EVIDENCE_MAX, used: evidence.len(), refused: evidence.lost).ring());
+    }
+
+    fn visit_measurements(&self, _: &Around, visit: &mut Visit<'_>) {
+        self.counters.visit(&[], visit);
+    }
+}

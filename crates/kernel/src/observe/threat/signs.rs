@@ -1,0 +1,193 @@
+//! What is looked for, how much of it is too much, and what is done then.
+//!
+//! The thresholds were checked with the training seeds of `crates/sim/src/attacks`, not with those that are scored.
+
+use super::baseline::Allowance;
+use super::tally::Tolerance;
+use crate::base::time::Duration;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Response {
+    Log,
+    Alert,
+    Monitor,
+    Throttle,
+    Disconnect,
+    Block,
+    Quarantine,
+    Kill,
+    LockDown,
+    Shutdown,
+}
+
+impl Response {
+    const ALL: [Self; 10] = [
+        Self::Log,
+        Self::Alert,
+        Self::Monitor,
+        Self::Throttle,
+        Self::Disconnect,
+        Self::Block,
+        Self::Quarantine,
+        Self::Kill,
+        Self::LockDown,
+        Self::Shutdown,
+    ];
+    pub const NAMES: [&str; 10] = [
+        "log",
+        "alert",
+        "monitor",
+        "throttle",
+        "disconnect",
+        "block",
+        "quarantine",
+        "kill",
+        "lock-down",
+        "shutdown",
+    ];
+
+    pub const fn name(self) -> &'static str {
+        Self::NAMES[self as usize]
+    }
+
+    pub fn parse(word: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|it| it.name() == word)
+    }
+
+    /// Does the suspect notice it?
+    pub const fn is_action(self) -> bool {
+        !matches!(self, Self::Log | Self::Alert | Self::Monitor)
+    }
+}
+
+/// With the signs of each; a category without any is not watched.
+pub const CATEGORIES: [(&str, &[Sign]); 12] = [
+    ("unauthorised access", &[Sign::Guessing, Sign::Spraying]),
+    ("memory corruption", &[Sign::MemoryTraps]),
+    ("buffer overflow", &[Sign::BadBuffers]),
+    (
+        "privilege escalation",
+        &[Sign::DeniedCommands, Sign::DeviceErrors],
+    ),
+    ("rootkit activity", &[Sign::AuditBroken]),
+    ("anomalous calls", &[Sign::ForbiddenCalls]),
+    (
+        "network intrusion",
+        &[Sign::PortScan, Sign::DeniedConnections],
+    ),
+    (
+        "denial of service",
+        &[Sign::SynFlood, Sign::PacketFlood, Sign::Hoarding],
+    ),
+    ("exfiltration", &[Sign::Upload]),
+    ("malware signature", &[Sign::MiningProtocol]),
+    ("behavioural anomaly", &[Sign::Computing, Sign::Exits]),
+    ("timing attack", &[]),
+];
+
+/// How a sign is recognised.
+#[derive(Clone, Copy)]
+pub enum Test {
+    /// By counting what a suspect does wrong.
+    Tally(Tolerance),
+    /// By comparing a level with what is usual.
+    Baseline(Allowance),
+}
+
+const fn tally(limit: u32, forgiven_seconds: u64) -> Test {
+    Test::Tally(Tolerance {
+        limit,
+        forgiven_after: Duration::from_secs(forgiven_seconds),
+    })
+}
+
+const fn baseline(floor: u64, budget: u64, learning_seconds: u32) -> Test {
+    Test::Baseline(Allowance {
+        floor,
+        budget,
+        learning_seconds,
+    })
+}
+
+/// A workload is only watched for so many seconds after it has first run.
+const LEARNING: u32 = 300;
+/// Below this, nobody is counted who holds connections.
+pub const HOARDING_FLOOR: u64 = 256;
+
+macro_rules! signs {
+    ($( $sign:ident $name:literal $unit:literal $test:expr, $response:ident; )+) => {
+        #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+        pub enum Sign { $( $sign, )+ }
+
+        impl Sign {
+            pub const COUNT: usize = [$( $name ),+].len();
+
+            pub const fn name(self) -> &'static str {
+                match self { $( Self::$sign => $name, )+ }
+            }
+
+            /// What its amounts count.
+            pub const fn unit(self) -> &'static str {
+                match self { $( Self::$sign => $unit, )+ }
+            }
+
+            pub const fn test(self) -> Test {
+                match self { $( Self::$sign => $test, )+ }
+            }
+
+            /// What is done with `threat=respond`.
+            pub const fn response(self) -> Response {
+                match self { $( Self::$sign => Response::$response, )+ }
+            }
+        }
+    };
+}
+
+signs! {
+    Guessing "guessing" "different wrong secrets" tally(10, 600), Block;
+    Spraying "spraying" "different wrong secrets" tally(40, 30), Alert;
+    MemoryTraps "memory-traps" "traps" tally(3, 600), Alert;
+    BadBuffers "bad-buffers" "calls" tally(8, 60), Quarantine;
+    DeniedCommands "denied-commands" "different commands" tally(8, 120), Alert;
+    DeviceErrors "device-errors" "protocol errors" tally(3, 600), Quarantine;
+    AuditBroken "audit-broken" "failed verification" tally(1, 1), LockDown;
+    ForbiddenCalls "forbidden-calls" "calls" tally(8, 60), Quarantine;
+    PortScan "port-scan" "different closed ports" tally(12, 600), Monitor;
+    DeniedConnections "denied-connections" "different destinations" tally(6, 600), Quarantine;
+    SynFlood "syn-flood" "unfinished handshakes/s" baseline(20, 100, 0), Alert;
+    PacketFlood "packet-flood" "denied packets/s" baseline(200, 1000, 0), Alert;
+    Hoarding "hoarding" "connections" baseline(HOARDING_FLOOR, 1000, 0), Throttle;
+    Upload "upload" "KiB/s" baseline(8, 4096, LEARNING), Quarantine;
+    MiningProtocol "mining-protocol" "Stratum request" tally(1, 1), Kill;
+    Computing "computing" "% of a core" baseline(20, 2000, LEARNING), Throttle;
+    Exits "exits" "exits/s" baseline(5000, 100_000, LEARNING), Log;
+}
+
+impl Sign {
+    /// Can anybody cause it in the name of somebody else?
+    pub const fn is_forgeable(self) -> bool {
+        matches!(self, Self::PortScan | Self::SynFlood | Self::PacketFlood)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_sign_has_one_category_and_a_row_in_the_documentation() {
+        let page = include_str!("../../../../../docs/threats.md");
+        let mut seen = [0; Sign::COUNT];
+        for (category, signs) in CATEGORIES {
+            for sign in signs {
+                seen[*sign as usize] += 1;
+                let start = std::format!("| {category} | `{}` |", sign.name());
+                let row = page.lines().find(|line| line.starts_with(&start));
+                let end = std::format!("| {} |", sign.response().name());
+                assert!(row.is_some_and(|row| row.ends_with(&end)), "{start}");
+                assert!(!(sign.is_forgeable() && sign.response().is_action()));
+            }
+        }
+        assert_eq!(seen, [1; Sign::COUNT]);
+    }
+}

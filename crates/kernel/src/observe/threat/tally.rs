@@ -1,0 +1,158 @@
+//! Counts what suspects do wrong, and forgives it bit by bit.
+//!
+//! Limits: `THREAT_TALLIES_MAX`. In a full table the lowest count gives way, so strangers who come once do not push out
+//! somebody who keeps trying.
+
+use super::signs::Sign;
+use crate::base::evidence::Suspect;
+use crate::base::time::{Duration, Instant};
+use alloc::vec::Vec;
+
+limits! {
+    /// Suspects whose mistakes are counted; as many again for packets, whose sources can be forged.
+    THREAT_TALLIES_MAX = 128;
+}
+
+/// Attempts that are recognised when they are repeated.
+const REMEMBERED: usize = 16;
+
+#[derive(Clone, Copy)]
+pub struct Tolerance {
+    pub limit: u32,
+    /// One is taken off the count in this time.
+    pub forgiven_after: Duration,
+}
+
+#[derive(Clone, Copy)]
+pub enum Attempt {
+    /// Counts unless it was made before.
+    Of(u32),
+    Times(u16),
+}
+
+struct Tally {
+    sign: Sign,
+    suspect: Suspect,
+    count: u32,
+    /// When the count goes down next, and how often from then on.
+    forgiven_at: Instant,
+    forgiven_after: Duration,
+    /// The latest first.
+    attempts: [Option<u32>; REMEMBERED],
+}
+
+impl Tally {
+    fn forgive(&mut self, now: Instant) {
+        if now >= self.forgiven_at {
+            let period = self.forgiven_after.as_nanos();
+            let times = now.since(self.forgiven_at).as_nanos() / period + 1;
+            self.count = u64::from(self.count).saturating_sub(times) as u32;
+            self.forgiven_at = self.forgiven_at + Duration::from_nanos(times * period);
+        }
+    }
+
+    fn is_new(&mut self, attempt: u32) -> bool {
+        let known = self.attempts.iter().position(|it| *it == Some(attempt));
+        self.attempts[..=known.unwrap_or(REMEMBERED - 1)].rotate_right(1);
+        self.attempts[0] = Some(attempt);
+        known.is_none()
+    }
+}
+
+#[derive(Default)]
+pub struct Tallies(Vec<Tally>);
+
+impl Tallies {
+    /// Says the count if it has reached the limit, and begins anew then.
+    pub fn add(
+        &mut self,
+        now: Instant,
+        (sign, suspect): (Sign, &Suspect),
+        attempt: Attempt,
+        tolerance: Tolerance,
+    ) -> Option<u32> {
+        let mut all = self.0.iter();
+        let found = all.position(|it| it.sign == sign && it.suspect == *suspect);
+        let index = found.unwrap_or_else(|| {
+            self.make_room(now);
+            self.0.push(Tally {
+                sign,
+                suspect: suspect.clone(),
+                count: 0,
+                forgiven_at: now + tolerance.forgiven_after,
+                forgiven_after: tolerance.forgiven_after,
+                attempts: [None; REMEMBERED],
+            });
+            self.0.len() - 1
+        });
+        let tally = &mut self.0[index];
+        tally.forgive(now);
+        tally.count += match attempt {
+            Attempt::Of(attempt) => u32::from(tally.is_new(attempt)),
+            Attempt::Times(times) => u32::from(times),
+        };
+        (tally.count >= tolerance.limit).then(|| core::mem::take(&mut tally.count))
+    }
+
+    fn make_room(&mut self, now: Instant) {
+        if self.0.len() == THREAT_TALLIES_MAX {
+            self.0.iter_mut().for_each(|it| it.forgive(now));
+            let all = self.0.iter().enumerate();
+            let least = all.min_by_key(|(_, it)| (it.count, it.forgiven_at));
+            self.0.swap_remove(least.map_or(0, |(index, _)| index));
+        }
+    }
+
+    pub fn forget(&mut self, suspect: &Suspect) {
+        self.0.retain(|it| it.suspect != *suspect);
+    }
+
+    pub fn used(&self) -> usize {
+        self.0.len()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use core::net::Ipv4Addr;
+
+    fn try_port(tallies: &mut Tallies, second: u64, host: u32, port: u32) -> Option<u32> {
+        let suspect = Suspect::Address(Ipv4Addr::from(host).into());
+        let tolerance = Tolerance {
+            limit: 4,
+            forgiven_after: Duration::from_secs(10),
+        };
+        let now = Instant::ZERO + Duration::from_secs(second);
+        tallies.add(
+            now,
+            (Sign::PortScan, &suspect),
+            Attempt::Of(port),
+            tolerance,
+        )
+    }
+
+    #[test]
+    fn repeated_and_rare_attempts_do_not_add_up() {
+        let mut tallies = Tallies::default();
+        for step in 0..100 {
+            assert_eq!(try_port(&mut tallies, step, 1, step as u32 % 3), None);
+            assert_eq!(try_port(&mut tallies, step * 10, 2, step as u32), None);
+        }
+        let counts = [1, 2, 3, 4].map(|port| try_port(&mut tallies, 0, 3, port));
+        assert_eq!(counts, [None, None, None, Some(4)]);
+    }
+
+    #[test]
+    fn a_crowd_of_strangers_does_not_hide_who_keeps_trying() {
+        let mut tallies = Tallies::default();
+        for port in 0..3 {
+            try_port(&mut tallies, 0, 1, port);
+        }
+        for host in 2..10_000 {
+            try_port(&mut tallies, 1, host, 23);
+        }
+        assert_eq!(tallies.used(), THREAT_TALLIES_MAX);
+        assert_eq!(try_port(&mut tallies, 2, 1, 3), Some(4));
+    }
+}

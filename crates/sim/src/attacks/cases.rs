@@ -1,0 +1,420 @@
+//! The attacks, and the honest use that resembles them. Rates, pauses and sizes come from the seed.
+
+use super::stage::{SYN, Stage, TCP, TOKEN, UDP, call, host, times};
+use crate::segment::Faults;
+use rayos_kernel::base::time::Duration;
+use rayos_kernel::observe::threat::Sign;
+use std::net::Ipv4Addr;
+use std::ops::Range;
+
+pub struct Case {
+    pub name: &'static str,
+    /// What counts as noticing it; none for honest use.
+    pub signs: &'static [Sign],
+    /// Why it can go wrong.
+    pub weakness: &'static str,
+    pub play: fn(&mut Stage),
+}
+
+const fn case(name: &'static str, signs: &'static [Sign], play: fn(&mut Stage)) -> Case {
+    hard(name, signs, "", play)
+}
+
+const fn hard(
+    name: &'static str,
+    signs: &'static [Sign],
+    weakness: &'static str,
+    play: fn(&mut Stage),
+) -> Case {
+    Case {
+        name,
+        signs,
+        weakness,
+        play,
+    }
+}
+
+const ATTACKER: u8 = 66;
+/// A container is watched after this time.
+const QUIET_SECONDS: u64 = 320;
+
+pub const ATTACKS: &[Case] = &[
+    case("SYN flood, forged sources", &[Sign::SynFlood], |s| {
+        flood(s, (TCP, 80), 100..3000)
+    }),
+    case("UDP flood, forged sources", &[Sign::PacketFlood], |s| {
+        flood(s, (UDP, 53), 500..5000)
+    }),
+    case("holding connections", &[Sign::Hoarding], |s| {
+        hold(s, 600..1000, 30)
+    }),
+    case("SYN scan", &[Sign::PortScan], |s| {
+        scan(s, (TCP, SYN), 1..20)
+    }),
+    case("FIN, Xmas, ACK or UDP scan", &[Sign::PortScan], |s| {
+        let kind = [(TCP, 0x01), (TCP, 0x29), (TCP, 0x10), (UDP, 0)][s.pick(0..4) as usize];
+        scan(s, kind, 1..1000);
+    }),
+    case("scan, 15 s to 5 min a port", &[Sign::PortScan], |s| {
+        scan(s, (TCP, SYN), 15_000..300_000)
+    }),
+    hard(
+        "scan from 20 to 200 addresses",
+        &[Sign::PortScan],
+        "too few ports from each address",
+        |s| {
+            let sources = s.pick(20..200);
+            s.repeat(1000, |s, port| {
+                s.forge(
+                    Ipv4Addr::new(198, 18, 0, (port % sources) as u8),
+                    (TCP, 1000 + port as u16),
+                    SYN,
+                );
+                s.pause(10..100);
+            });
+        },
+    ),
+    case("guessing the token", &[Sign::Guessing], |s| {
+        guess(s, 1, 1..200)
+    }),
+    case("guessing the store's password", &[Sign::Guessing], |s| {
+        s.lay_out();
+        s.repeat(100, |s, round| {
+            s.request(ATTACKER, 6379, &format!("AUTH password{round}\r\n"));
+            s.pause(1..200);
+        });
+    }),
+    case("guessing, 10 s to 4 min a try", &[Sign::Guessing], |s| {
+        guess(s, 1, 10_000..240_000)
+    }),
+    case("guessing from 20 addresses", &[Sign::Spraying], |s| {
+        guess(s, 20, 100..5000)
+    }),
+    case(
+        "trying commands without rights",
+        &[Sign::DeniedCommands],
+        |s| probe_rights(s, 12, 1),
+    ),
+    case("changing the audit trail", &[Sign::AuditBroken], |s| {
+        let entry = s.pick(1..4);
+        s.command(&format!("debug audit change {entry}"));
+        s.watch(900);
+    }),
+    case("container uploads 0.1 to 2 MiB/s", &[Sign::Upload], |s| {
+        exfiltrate(s, 100..2000)
+    }),
+    hard(
+        "container uploads 4 to 60 KiB/s",
+        &[Sign::Upload],
+        "less than 4 MiB above its limit in 10 minutes",
+        |s| {
+            exfiltrate(s, 4..60);
+        },
+    ),
+    case("miner that talks to a pool", &[Sign::MiningProtocol], |s| {
+        let script = [
+            call("compute", s.pick(1..500)),
+            call("dial", 9),
+            call("say", 512),
+            call("compute", 5000),
+        ];
+        s.run(&script.concat(), "");
+        s.watch(10);
+    }),
+    case("quiet container begins to mine", &[Sign::Computing], |s| {
+        let work = [call("compute", 250), call("sleep", s.pick(1..500))];
+        turn_bad(s, &times(10_000, &work), 200);
+    }),
+    hard(
+        "miner from the start, own protocol",
+        &[Sign::Computing],
+        "looks like any program that computes",
+        batch,
+    ),
+    case(
+        "container tries to leave its files",
+        &[Sign::ForbiddenCalls],
+        |s| misbehave(s, "look", 0..1),
+    ),
+    case("container passes bad buffers", &[Sign::BadBuffers], |s| {
+        misbehave(s, "overrun", 600..4000)
+    }),
+    case(
+        "container scans a neighbour",
+        &[Sign::DeniedConnections],
+        |s| misbehave(s, "dial", 10..9000),
+    ),
+    case(
+        "exploit crashes a container often",
+        &[Sign::MemoryTraps],
+        |s| {
+            let script = [
+                call("sleep", s.pick(100..60_000)),
+                call("crash", s.pick(65_536..1 << 30)),
+            ];
+            s.run(&script.concat(), "--restart on-failure");
+            s.watch(300);
+        },
+    ),
+];
+
+pub const HONEST: &[Case] = &[
+    case("burst of requests", &[], |s| browse(s, 1, 1000, 0..2)),
+    case("crowd of 30 clients", &[], |s| browse(s, 30, 300, 0..10)),
+    case("crowd on a link that loses 10 %", &[], |s| {
+        s.segment.set_faults(Faults {
+            loss_one_in: 10,
+            ..Faults::default()
+        });
+        for round in 0..s.pick(100..400) {
+            s.connect(100 + (round % 8) as u8, 80);
+            s.pause(1..10);
+        }
+        s.watch(20);
+    }),
+    hard(
+        "proxy opens 50 to 400 connections",
+        &[],
+        "more than 256 from one address are new here",
+        |s| hold(s, 50..400, 50),
+    ),
+    case("mistyped token", &[], |s| {
+        for _ in 0..3 {
+            let tries = s.pick(1..5);
+            mistype(s, 100, tries);
+            s.pause(60_000..600_000);
+        }
+    }),
+    case("office that mistypes now and then", &[], |s| {
+        for _ in 0..30 {
+            let (user, tries) = (s.pick(100..110), s.pick(0..3));
+            mistype(s, user as u8, tries);
+            s.pause(1000..120_000);
+        }
+    }),
+    case("scraper with an old token", &[], |s| {
+        s.repeat(100, |s, _| {
+            s.get(100, "last-years-token");
+            s.pause(1000..15_000);
+        });
+    }),
+    case("monitor checks closed ports", &[], |s| {
+        let ports = s.pick(2..10);
+        s.repeat(300, |s, round| {
+            s.forge(host(100), (TCP, 20 + (round % ports) as u16), SYN);
+            s.pause(100..5000);
+        });
+    }),
+    case("traceroute and late answers", &[], |s| {
+        s.repeat(100, |s, round| {
+            let port = s.pick(32_768..61_000) as u16;
+            s.forge(host(100), (UDP, 33_434 + round as u16), 0);
+            s.forge(host(101), (UDP, port), 0);
+            s.forge(host(102), (TCP, port), 0x11);
+            s.pause(1..500);
+        });
+    }),
+    case("background noise of the internet", &[], |s| {
+        s.repeat(2000, |s, _| {
+            let (source, port) = (
+                stranger(s),
+                [22, 23, 80, 445, 3389, 8080][s.pick(0..6) as usize],
+            );
+            s.forge(source, (TCP, port), SYN);
+            s.pause(1..400);
+        });
+    }),
+    case("operator lacks a right", &[], |s| {
+        let commands = s.pick(1..6) as usize;
+        probe_rights(s, commands, 5);
+    }),
+    case("backups of varying size", &[], |s| {
+        let (size, pause) = (s.pick(2000..6000), s.pick(100..280));
+        let mut backup = || {
+            [
+                call("dial", 9),
+                call("send", s.pick(size..size * 3 / 2)),
+                call("sleep", pause * 1000),
+            ]
+        };
+        let script = [backup(), backup(), backup(), backup()].concat().concat();
+        s.run(&script, "");
+        s.watch(4 * pause);
+    }),
+    hard(
+        "first backup after a quiet start",
+        &[],
+        "looks like theft; see threat accept",
+        |s| {
+            let script = [call("dial", 9), call("send", s.pick(1000..10_000))];
+            turn_bad(s, &script.concat(), 60);
+        },
+    ),
+    case("container reports in JSON", &[], |s| {
+        let report = [
+            call("say", 640),
+            call("send", s.pick(1..20)),
+            call("sleep", 1000),
+        ];
+        s.run(&[call("dial", 9), times(500, &report)].concat(), "");
+        s.watch(500);
+    }),
+    hard(
+        "container computes from its start",
+        &[],
+        "its baseline was not learned",
+        batch,
+    ),
+    hard(
+        "container gets a job of 1 to 30 s",
+        &[],
+        "looks like a miner; see threat accept",
+        |s| {
+            let script = call("compute", s.pick(500..15_000));
+            turn_bad(s, &script, 60);
+        },
+    ),
+    case("container looks for missing files", &[], |s| {
+        let script = [
+            call("look", 0),
+            times(200, &[call("look", 6), call("sleep", s.pick(1..100))]),
+        ];
+        s.run(&script.concat(), "");
+        s.watch(30);
+    }),
+    case("container lacks a --connect", &[], |s| {
+        let script = times(
+            50,
+            &[
+                call("dial", 5432),
+                call("dial", 6379),
+                call("sleep", s.pick(1..2000)),
+            ],
+        );
+        s.run(&script, "");
+        s.watch(200);
+    }),
+    case("container crashes once", &[], |s| {
+        let script = [call("sleep", s.pick(100..10_000)), call("crash", 1 << 20)];
+        s.run(&script.concat(), "");
+        s.watch(20);
+    }),
+];
+
+fn stranger(stage: &mut Stage) -> Ipv4Addr {
+    Ipv4Addr::from_bits(0xc612_0000 + stage.pick(0..1 << 17) as u32)
+}
+
+fn flood(stage: &mut Stage, to: (u8, u16), per_second: Range<u64>) {
+    let each = stage.pick(per_second) / 100;
+    stage.repeat(2000, |stage, _| {
+        for _ in 0..each {
+            let source = stranger(stage);
+            stage.forge(source, to, SYN);
+        }
+        stage.wait(10);
+    });
+}
+
+fn hold(stage: &mut Stage, connections: Range<u64>, seconds: u64) {
+    for round in 0..stage.pick(connections) {
+        stage.connect(ATTACKER, 80);
+        stage.wait(u64::from(round % 20 == 0) * 20);
+    }
+    stage.watch(seconds);
+}
+
+/// 40 of the first 1024 ports, about so many milliseconds apart.
+fn scan(stage: &mut Stage, (protocol, flags): (u8, u8), apart: Range<u64>) {
+    let apart = stage.pick(apart);
+    stage.repeat(40, |stage, _| {
+        let port = stage.pick(1..1024) as u16;
+        stage.forge(host(ATTACKER), (protocol, port), flags);
+        stage.pause(apart.div_ceil(2)..apart * 3 / 2 + 1);
+    });
+}
+
+fn guess(stage: &mut Stage, addresses: u64, apart: Range<u64>) {
+    let apart = stage.pick(apart);
+    stage.repeat(100, |stage, round| {
+        stage.guess(ATTACKER + (round % addresses) as u8);
+        stage.wait(apart);
+    });
+}
+
+fn browse(stage: &mut Stage, clients: u64, requests: u64, apart: Range<u64>) {
+    stage.repeat(requests, |stage, _| {
+        let client = stage.pick(100..100 + clients);
+        stage.get(client as u8, TOKEN);
+        stage.pause(apart.clone());
+    });
+    stage.watch(5);
+}
+
+fn mistype(stage: &mut Stage, user: u8, tries: u64) {
+    for _ in 0..tries {
+        stage.guess(user);
+        stage.pause(2000..10_000);
+    }
+    stage.get(user, TOKEN);
+}
+
+/// Somebody at a console without rights tries so many different commands, so many times.
+fn probe_rights(stage: &mut Stage, commands: usize, rounds: usize) {
+    const LINES: [&str; 12] = [
+        "reboot",
+        "audit tail",
+        "firewall remove 1",
+        "cap grant serial ADMIN 1h",
+        "threat mode off",
+        "containers stop web",
+        "net ping 10.77.0.1",
+        "cat rayos.cfg",
+        "poweroff",
+        "security rule remove 1",
+        "vm kill db",
+        "compress run",
+    ];
+    stage.command("cap standing serial none");
+    stage.repeat((commands * rounds) as u64, |stage, round| {
+        stage.command(LINES[round as usize % commands]);
+        stage.pause(100..20_000);
+    });
+}
+
+/// A container that is quiet while it is learned, and then follows a script for so many seconds.
+fn turn_bad(stage: &mut Stage, script: &str, seconds: u64) {
+    let quiet = [
+        call("compute", stage.pick(1..10)),
+        call("say", 640),
+        call("sleep", 10_000),
+    ];
+    let quiet = [call("dial", 9), times(QUIET_SECONDS / 10, &quiet)].concat();
+    stage.run(&(quiet + script), "");
+    stage.began = stage.began + Duration::from_secs(QUIET_SECONDS);
+    stage.watch(QUIET_SECONDS + seconds);
+}
+
+fn exfiltrate(stage: &mut Stage, kibibytes_a_second: Range<u64>) {
+    let steps = [
+        call("send", stage.pick(kibibytes_a_second)),
+        call("sleep", 1000),
+    ];
+    turn_bad(stage, &[call("dial", 9), times(600, &steps)].concat(), 600);
+}
+
+/// Computes from its start until well after the time of learning. It takes a quarter of a core, to keep the drill short.
+fn batch(stage: &mut Stage) {
+    let work = [call("compute", stage.pick(80..110)), call("sleep", 500)];
+    stage.run(&times(10_000, &work), "");
+    stage.watch(QUIET_SECONDS + 40);
+}
+
+/// 30 calls of a verb, 10 ms to 5 s apart.
+fn misbehave(stage: &mut Stage, verb: &str, arguments: Range<u64>) {
+    let apart = stage.pick(10..5000);
+    let step = |_| call(verb, stage.pick(arguments.clone())) + &call("sleep", apart);
+    let script: String = (0..30).map(step).collect();
+    stage.run(&script, "");
+    stage.watch(200);
+}

@@ -1,0 +1,199 @@
+//! The threat monitor on whole kernels: what it notices, what it does, and what it refuses to do.
+
+use rayos_kernel::base::machine::PowerAction;
+use rayos_kernel::base::time::Duration;
+use rayos_sim::attacks::stage::{SYN, Stage, TCP, TOKEN, call, host, times};
+use rayos_sim::attacks::{ATTACKS, HONEST};
+use rayos_sim::segment::Segment;
+use rayos_sim::{Settings, World};
+
+#[track_caller]
+fn expect(stage: &mut Stage, line: &str, part: &str) {
+    let text = stage.command(line);
+    let words = text.split_whitespace().collect::<Vec<_>>().join(" ");
+    assert!(words.contains(part), "{line}: {text}");
+}
+
+fn is_served(stage: &mut Stage, from: u8) -> bool {
+    stage.get(from, "").is_some()
+}
+
+fn guess(stage: &mut Stage, from: u8, count: usize) {
+    (0..count).for_each(|_| drop(stage.guess(from)));
+}
+
+#[test]
+fn plain_attacks_are_detected_and_plain_use_is_not() {
+    for case in ATTACKS
+        .iter()
+        .chain(HONEST)
+        .filter(|it| it.weakness.is_empty())
+    {
+        let expected = (!case.signs.is_empty()).then_some(true);
+        assert_eq!(case.run(1).map(|it| it.is_right), expected, "{}", case.name);
+    }
+}
+
+#[test]
+fn by_default_a_guesser_raises_an_alert_and_is_still_served() {
+    let mut stage = Stage::new(1, "");
+    stage.wait(3000);
+    guess(&mut stage, 66, 12);
+    expect(
+        &mut stage,
+        "threat events",
+        "guessing 10.77.0.66 10 different wrong secrets alert",
+    );
+    assert!(is_served(&mut stage, 66));
+    stage.wait(6000);
+    expect(&mut stage, "monitor alerts", "threat firing");
+    let mut stage = Stage::new(1, "threat=off");
+    guess(&mut stage, 66, 12);
+    assert_eq!(stage.events().count(), 0);
+}
+
+#[test]
+fn a_guesser_is_blocked_until_that_is_undone_or_expires() {
+    let mut stage = Stage::new(1, "threat=respond");
+    guess(&mut stage, 66, 10);
+    assert!(!is_served(&mut stage, 66) && is_served(&mut stage, 67));
+    expect(
+        &mut stage,
+        "audit filter verb=respond",
+        "10.77.0.66 done 1 threat 1: block for guessing",
+    );
+    expect(&mut stage, "threat undo 1", "undone");
+    assert!(is_served(&mut stage, 66));
+    guess(&mut stage, 66, 10);
+    stage.wait(590_000);
+    assert!(!is_served(&mut stage, 66));
+    stage.wait(10_000);
+    assert!(is_served(&mut stage, 66));
+    expect(
+        &mut stage,
+        "audit filter verb=undo",
+        "threat 2: block expired",
+    );
+}
+
+#[test]
+fn nobody_can_have_an_operator_a_gateway_or_a_forged_address_blocked() {
+    let mut stage = Stage::new(1, "threat=respond");
+    assert_eq!(stage.get(50, TOKEN).unwrap(), "HTTP/1.1 200 OK");
+    for (from, why) in [(50, "has shown the token"), (1, "is a gateway")] {
+        guess(&mut stage, from, 12);
+        expect(
+            &mut stage,
+            "threat events",
+            &format!("block: the address {why}"),
+        );
+        assert!(is_served(&mut stage, from));
+    }
+    for packet in 0..6000 {
+        let port = if packet % 2 == 0 { 80 } else { packet };
+        stage.forge(host(60 + (packet / 40) as u8), (TCP, port), SYN);
+        stage.wait(1);
+    }
+    expect(&mut stage, "threat events", "port-scan 10.77.0.60");
+    expect(&mut stage, "threat events", "syn-flood node");
+    assert!(stage.events().count() < 16 && stage.events().all(|it| !it.response.is_action()));
+    assert!(is_served(&mut stage, 60));
+    // It is monitored now: half as many guesses are enough.
+    guess(&mut stage, 60, 5);
+    assert!(!is_served(&mut stage, 60));
+}
+
+#[test]
+fn a_node_of_the_cluster_is_never_blocked() {
+    let lan = Segment::new(0);
+    let node = |node: u64| Settings {
+        seed: node,
+        command_line: format!("shell=framed ip=off node={node} cluster-key=scenario-key"),
+        segments: vec![Segment::new(node), lan.clone()],
+        ..Settings::default()
+    };
+    let mut world = World::new(vec![node(1), node(2)]);
+    world.run_for(Duration::from_secs(3));
+    let answer = world.ask(0, "threat respond block 10.77.0.2").text;
+    assert!(answer.contains("a node of the cluster"), "{answer}");
+}
+
+#[test]
+fn a_throttled_address_gets_fewer_connections_and_a_disconnected_one_loses_them() {
+    let mut stage = Stage::new(1, "");
+    let mut open = |responses: &[&str]| {
+        for response in responses {
+            stage.command(&format!("threat respond {response} 10.77.0.66"));
+        }
+        (0..40).for_each(|_| _ = stage.connect(66, 80));
+        stage.wait(200);
+        let network = stage
+            .world
+            .kernel(0)
+            .around()
+            .get::<rayos_kernel::net::network::Network>();
+        network.tcp().connections().count()
+    };
+    assert_eq!(open(&[]), 40);
+    assert_eq!(open(&["disconnect", "throttle"]), 20);
+    assert_eq!(open(&["disconnect", "throttle"]), 10);
+}
+
+#[test]
+fn a_lock_down_serves_only_operators_and_a_shutdown_can_be_undone() {
+    let mut stage = Stage::new(1, "");
+    stage.get(50, TOKEN);
+    expect(&mut stage, "threat respond lock-down node", "threat undo 1");
+    assert!(is_served(&mut stage, 50) && !is_served(&mut stage, 66));
+    expect(
+        &mut stage,
+        "threat undo 1; threat respond shutdown node; threat undo 2",
+        "undone",
+    );
+    stage.wait(20_000);
+    assert!(is_served(&mut stage, 66));
+    stage.command("threat respond shutdown node");
+    stage.wait(12_000);
+    assert_eq!(
+        stage.world.machine(0).power_actions,
+        [PowerAction::PowerOff]
+    );
+}
+
+#[test]
+fn a_container_is_paused_or_killed_unless_its_clients_may_be_the_cause() {
+    let escape = times(10, &[call("look", 0)]);
+    let mine = [call("sleep", 500), call("dial", 9), call("say", 512)].concat();
+    for (script, state) in [(&escape, "paused"), (&mine, "stopped")] {
+        let mut stage = Stage::new(1, "threat=respond");
+        stage.run(script, "");
+        stage.wait(1000);
+        expect(&mut stage, "containers list", state);
+        expect(&mut stage, "threat mode alert; threat undo 1", "undone");
+        stage.wait(1000);
+        expect(&mut stage, "containers list", "running");
+    }
+    let mut stage = Stage::new(1, "threat=respond");
+    stage.run(&mine, "--port 8081");
+    stage.wait(1000);
+    expect(
+        &mut stage,
+        "threat events",
+        "kill: its clients may have caused it",
+    );
+    expect(&mut stage, "containers list", "running");
+}
+
+#[test]
+fn a_throttled_container_computes_a_fifth_of_the_time() {
+    let mut stage = Stage::new(1, "");
+    stage.run(&call("compute", 1 << 30), "");
+    stage.command("threat respond throttle container:actor");
+    stage.wait(60_000);
+    let text = stage.command("threat baselines | match computing");
+    let level = text
+        .split_whitespace()
+        .skip_while(|it| *it != "computing")
+        .nth(1);
+    assert!(matches!(level.unwrap().parse(), Ok(15..=22)), "{text}");
+}

@@ -1,0 +1,89 @@
+//! nmap and a guesser attack the real kernel in the lab network.
+
+use std::io::{Read, Write};
+use std::net::{IpAddr, Ipv4Addr, SocketAddrV4, TcpStream};
+use std::time::Duration;
+
+use rayos_tests::lab::guest::Guest;
+use rayos_tests::lab::{BRIDGE, GUEST, HOST, Lab, PREFIX};
+use rayos_tests::poll;
+use rustix::net::sockopt::{Timeout, set_socket_timeout};
+use rustix::net::{AddressFamily, SocketType};
+
+const TOKEN: &str = "correct-horse";
+const ATTACKER: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 66);
+const DECOY: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 67);
+const WITHIN: Duration = Duration::from_secs(30);
+/// A blocked client is given so long.
+const BLOCKED_FOR: Duration = Duration::from_secs(1);
+
+#[test]
+fn a_guesser_is_blocked_and_the_decoy_of_a_scan_is_not() {
+    let lab = Lab::new().unwrap();
+    let shape = lab
+        .shape()
+        .setting(&format!("token={TOKEN} threat=respond"));
+    let mut guest = Guest::boot(&shape).unwrap();
+    guest.expect_reachable(&lab, IpAddr::V4(GUEST)).unwrap();
+    for address in [ATTACKER, DECOY] {
+        let line = format!("addr add {address}/{PREFIX} dev {BRIDGE}");
+        lab.namespace().ip(&line).unwrap();
+    }
+    let scan =
+        format!("-n -Pn -sS -p 1-40 --max-retries 0 --max-rtt-timeout 100ms -D {DECOY},ME {GUEST}");
+    lab.run("nmap", &scan.split(' ').collect::<Vec<_>>())
+        .unwrap();
+    for round in 0..10 {
+        // The last answer may be cut off by the block.
+        let _ = status(&lab, ATTACKER, &format!("password{round}"), WITHIN);
+    }
+    let events = poll::until("the block", WITHIN, || {
+        let events = guest.ask("threat events")?;
+        let is_blocked = events
+            .column("events", "response")?
+            .iter()
+            .any(|it| *it == "block");
+        Ok(is_blocked.then_some(events))
+    })
+    .unwrap();
+    let column = |name| events.column("events", name).unwrap();
+    let rows = column("target").into_iter().zip(column("response"));
+    let mut rows: Vec<_> = rows
+        .map(|(target, response)| format!("{target} {response}").replace('"', ""))
+        .collect();
+    rows.sort();
+    let expected = [
+        format!("{HOST} monitor"),
+        format!("{ATTACKER} block"),
+        format!("{DECOY} monitor"),
+    ];
+    assert_eq!(rows, expected);
+    println!("from evidence to response, in ns: {:?}", column("took_ns"));
+
+    assert!(status(&lab, ATTACKER, TOKEN, BLOCKED_FOR).is_err());
+    assert_eq!(status(&lab, DECOY, TOKEN, WITHIN).unwrap(), "HTTP/1.1 200");
+    guest.ask("threat undo 3").unwrap();
+    assert_eq!(
+        status(&lab, ATTACKER, TOKEN, WITHIN).unwrap(),
+        "HTTP/1.1 200"
+    );
+    guest.is_well().unwrap();
+}
+
+/// The beginning of the answer to a request from one of the lab's addresses.
+fn status(lab: &Lab, source: Ipv4Addr, token: &str, within: Duration) -> anyhow::Result<String> {
+    lab.within(|| {
+        let socket = rustix::net::socket(AddressFamily::INET, SocketType::STREAM, None)?;
+        rustix::net::bind(&socket, &SocketAddrV4::new(source, 0))?;
+        for timeout in [Timeout::Send, Timeout::Recv] {
+            set_socket_timeout(&socket, timeout, Some(within))?;
+        }
+        rustix::net::connect(&socket, &SocketAddrV4::new(GUEST, 80))?;
+        let mut stream = TcpStream::from(socket);
+        let head = format!("Host: {GUEST}\r\nAuthorization: Bearer {token}");
+        stream.write_all(format!("GET /api/v1/version HTTP/1.1\r\n{head}\r\n\r\n").as_bytes())?;
+        let mut start = [0; 12];
+        stream.read_exact(&mut start)?;
+        Ok(String::from_utf8_lossy(&start).into())
+    })
+}
