@@ -14,6 +14,7 @@ mod docs;
 mod failure;
 mod files;
 mod flash;
+mod fleets;
 mod guests;
 mod guide;
 mod hardware;

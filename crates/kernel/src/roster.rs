@@ -32,6 +32,7 @@ pub static ROSTER: &[Entry] = &[
     observe::profile::ENTRY,
     api::web::ENTRY,
     observe::threat::ENTRY,
+    api::agent::ENTRY,
     observe::exporter::ENTRY,
     observe::monitor::ENTRY,
     observe::optimize::ENTRY,

@@ -4,6 +4,7 @@
 //! and passes the session's answer on. So what a person sees and what a program gets
 //! comes from the same handlers.
 
+pub mod agent;
 mod commands;
 mod credentials;
 pub mod line;

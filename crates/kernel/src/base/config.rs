@@ -55,6 +55,7 @@ pub enum AddressSource {
     Off,
 }
 
+pub type HostName = Text<63>;
 pub type HostNames = Vec<Text<DNS_NAME_MAX>, HOST_NAMES_MAX>;
 /// Names or addresses of time servers; `None` leaves the choice to the DHCP server.
 pub type TimeServers = Option<Vec<Text<TIME_SERVER_NAME_MAX>, LEASE_ADDRESSES_MAX>>;
@@ -102,6 +103,12 @@ pub struct Config {
     /// Compiled programs that containers may run.
     pub native: Vec<Digest, NATIVE_PROGRAMS_MAX>,
     pub threat: ThreatMode,
+    /// What the node calls itself towards DHCP servers and its host.
+    pub name: Option<HostName>,
+    /// Are more settings read from a NoCloud disk of cloud-init?
+    pub is_cloud: bool,
+    /// Is the virtio console the port of a QEMU guest agent, instead of a shell?
+    pub has_agent: bool,
     /// The level of `optimize`.
     pub optimize: u8,
     /// Are measurements collected for the history and for alerts?
@@ -148,6 +155,9 @@ impl Config {
             compiler: None,
             native: Vec::new(),
             threat: ThreatMode::Alert,
+            name: None,
+            is_cloud: false,
+            has_agent: false,
             optimize: 1,
             is_observed: true,
             is_observed_fully: false,
@@ -166,7 +176,8 @@ impl Config {
         config
     }
 
-    fn apply(&mut self, word: &str) {
+    /// Takes one more word.
+    pub fn apply(&mut self, word: &str) {
         let result = match word.split_once('=') {
             Some((key, value)) => self.set(key, value),
             None => Err("not a key=value setting"),
@@ -215,6 +226,9 @@ impl Config {
             "native" => self.native = parse_digests(value)?,
             "optimize" => self.optimize = parse_level(value)?,
             "observe" => self.set_observed(value)?,
+            "name" => self.name = Some(parse_name(value)?),
+            "cloud" => self.is_cloud = parse_cloud(value)?,
+            "agent" => self.has_agent = parse_on(value)?,
             "threat" => self.threat = ThreatMode::parse(value)?,
             "tpm" => self.is_tpm_used = parse_on(value)?,
             "disk-key" => self.disk_key = Some(Secret::parse(value)?),
@@ -283,6 +297,22 @@ fn parse_digests(value: &str) -> Result<Vec<Digest, NATIVE_PROGRAMS_MAX>, &'stat
 fn parse_level(value: &str) -> Result<u8, &'static str> {
     let level = value.parse().ok().filter(|level| *level <= 3);
     level.ok_or("must be 0, 1, 2 or 3")
+}
+
+fn parse_cloud(value: &str) -> Result<bool, &'static str> {
+    match value {
+        "nocloud" | "off" => Ok(value != "off"),
+        _ => Err("must be nocloud or off"),
+    }
+}
+
+fn parse_name(value: &str) -> Result<HostName, &'static str> {
+    let name = HostName::cut_from(value);
+    let is_part = |byte: u8| byte.is_ascii_alphanumeric() || b"-.".contains(&byte);
+    match !value.is_empty() && !name.is_cut() && value.bytes().all(is_part) {
+        true => Ok(name),
+        false => Err("must be at most 63 letters, digits, - and ."),
+    }
 }
 
 fn parse_store(value: &str) -> Result<bool, &'static str> {

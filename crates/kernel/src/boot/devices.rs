@@ -8,7 +8,7 @@ use crate::base::log::Level;
 use crate::base::time::Instant;
 use crate::drivers::acpi::{Acpi, Override};
 use crate::drivers::devices::Setup;
-use crate::drivers::devices::kinds::KINDS;
+use crate::drivers::devices::kinds::{KINDS, KINDS_WITH_AGENT};
 use crate::drivers::devices::platform::{Platform, Signal, Signals};
 use crate::drivers::pci::assign::Windows;
 use crate::drivers::pci::config::{BUS_BYTES, ConfigSpace, Ecam, SharedRegisters};
@@ -28,7 +28,7 @@ static SLOTS: AtomicU64 = AtomicU64::new(0);
 static LINES: AtomicU64 = AtomicU64::new(0);
 
 /// Prepares to find all devices, which the control loop does once the shell has greeted.
-pub fn start(acpi: &Acpi, missing: &mut Missing) -> Option<Setup> {
+pub fn start(acpi: &Acpi, has_agent: bool, missing: &mut Missing) -> Option<Setup> {
     let Some((config, access)) = find_config(acpi) else {
         note(missing, "pci", "no PCI bus found");
         return None;
@@ -41,7 +41,7 @@ pub fn start(acpi: &Acpi, missing: &mut Missing) -> Option<Setup> {
             lines: Vec::new(),
         }),
         windows: Windows::new(),
-        kinds: KINDS,
+        kinds: if has_agent { KINDS_WITH_AGENT } else { KINDS },
     })
 }
 

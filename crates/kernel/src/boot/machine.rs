@@ -1,11 +1,11 @@
 //! Implements the trait `Machine` for bare metal, with `arch` and `drivers`.
 
-use super::notes::{LOG, TRACE};
+use super::notes::{LOG, TRACE, note};
 use super::screen::{self, ScreenHandle};
-use super::{power, power_button};
+use super::{cloud, power, power_button};
 use crate::arch::view::{CoreView, CpuView, InterruptsView};
 use crate::arch::{apic, clock, core_local, cpu, interrupts};
-use crate::base::boot_inputs::BootInputs;
+use crate::base::boot_inputs::{BootInputs, Measured};
 use crate::base::buffer::Buffer;
 use crate::base::console::Console;
 use crate::base::disk::Disk;
@@ -23,6 +23,7 @@ use crate::base::metric::Usage;
 use crate::base::network_port::NetworkPort;
 use crate::base::profiler::Profiler;
 use crate::base::time::{Clock, Instant};
+use crate::base::token::{self, Token};
 use crate::base::tpm::TpmPort;
 use crate::base::trace::Trace;
 use crate::base::virtual_processor::VirtualProcessor;
@@ -81,6 +82,28 @@ impl Metal {
 }
 
 impl Metal {
+    /// Adds the settings of a NoCloud disk to those of the boot, and to what is measured.
+    pub fn with_cloud_settings(mut self) -> Self {
+        match self.boot.config.is_cloud.then(|| cloud::fetch(&mut self)) {
+            None => {}
+            Some(Err(reason)) => note(&mut self.boot.missing, "cloud-init", reason),
+            Some(Ok(words)) => {
+                words.iter().for_each(|word| self.boot.config.apply(word));
+                let text = words.join(" ");
+                let shown = alloc::format!("{}\n{text}", self.boot.command_line);
+                self.boot.command_line = token::redacted(&shown);
+                let parts = [
+                    self.inputs.command_line,
+                    Measured::of_settings(text.as_bytes()),
+                ];
+                self.inputs.command_line =
+                    Measured::of_parts(&[&parts[0].digest, &parts[1].digest]);
+                self.inputs.token = self.boot.config.token.as_ref().map(Token::fingerprint);
+            }
+        }
+        self
+    }
+
     /// Lays random bytes of a device over these; false when there is none that has so many.
     fn lay_device_over(&mut self, bytes: &mut [u8]) -> bool {
         let Some(devices) = &mut self.devices else {
@@ -137,6 +160,10 @@ impl Machine for Metal {
 
     fn disk(&mut self, index: usize) -> Option<&mut dyn Disk> {
         self.devices.as_mut()?.disk(index)
+    }
+
+    fn agent_port(&mut self) -> Option<&mut dyn Console> {
+        self.devices.as_mut()?.agent_port()
     }
 
     fn tpm(&mut self) -> Option<&mut dyn TpmPort> {

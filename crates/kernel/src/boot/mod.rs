@@ -3,6 +3,7 @@
 //! The order is the one in which each step needs the ones before it; a device that
 //! is missing is noted with its reason and stops nothing.
 
+pub mod cloud;
 pub mod description;
 pub mod firmware_log;
 pub mod hand_over;

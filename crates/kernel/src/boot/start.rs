@@ -150,7 +150,7 @@ extern "C" fn on_own_stack(_: usize) -> ! {
         &mut found.missing,
     );
     step("screen and keyboard");
-    let devices = devices::start(&acpi, &mut found.missing);
+    let devices = devices::start(&acpi, found.config.has_agent, &mut found.missing);
     step("devices");
     let tpm = tpm::start(&acpi, &found.config, &mut found.missing);
     let boot = BootView {
@@ -176,7 +176,7 @@ extern "C" fn on_own_stack(_: usize) -> ! {
         log(Level::Error, format_args!("cannot start a worker: {error}"));
     }
     let cores_present = acpi.cores.len() + acpi.cores_more;
-    let metal = move || Metal::new(boot, inputs, cores_present, devices, tpm);
+    let metal = move || Metal::new(boot, inputs, cores_present, devices, tpm).with_cloud_settings();
     control::start(alloc::boxed::Box::new(metal));
     sched::idle()
 }

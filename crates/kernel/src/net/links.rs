@@ -106,7 +106,7 @@ impl Network {
         let Some(known) = self.stack.interfaces.get(index) else {
             return Err(Full);
         };
-        let identity = Identity::new(known.hardware.0, machine, index as u32, "rayos");
+        let identity = Identity::new(known.hardware.0, machine, index as u32, &self.host_name);
         let (name, tenant) = (known.name.clone(), known.tenant);
         let seed = self.stack.prng.next_u64();
         self.dhcp.add(index, &name, tenant, identity, seed)?;

@@ -19,7 +19,7 @@ use super::services::ServiceHost;
 use super::stack::Stack;
 use super::tcp::Tcp;
 use super::tls::Tls;
-use crate::base::config::AddressSource;
+use crate::base::config::{AddressSource, HostName};
 use crate::base::fixed::{Full, Vec};
 use crate::base::network_port::PortFacts;
 use crate::base::service::ServiceSet;
@@ -50,6 +50,7 @@ pub struct Setup {
 
 pub struct Network {
     pub directory: Directory,
+    pub host_name: HostName,
     pub(super) stack: Stack,
     /// Virtual networks and queues, once somebody has asked for them.
     pub(super) fabric: Option<Box<Fabric>>,
@@ -77,6 +78,7 @@ impl Network {
         }
         Self {
             directory: Directory::default(),
+            host_name: HostName::cut_from("rayos"),
             stack: Stack::new(
                 u64::from_le_bytes([a, b, c, d, e, f, g, h]),
                 setup.memory_bytes,

@@ -22,7 +22,13 @@ const BUFFER_BYTES_MOST: u64 = 32 << 20;
 pub const ENTRY: Entry = Entry {
     commands: super::commands::ROWS,
     limits: &[super::fabric::OWN, super::stations::OWN, super::tls::OWN],
-    ..Entry::of(|around| Box::new(Network::new(setup(around))))
+    ..Entry::of(|around| {
+        let mut network = Box::new(Network::new(setup(around)));
+        if let Some(name) = &around.boot().config.name {
+            network.host_name = name.clone();
+        }
+        network
+    })
 };
 
 /// What the configuration, the memory and the entropy of a machine make of its network.

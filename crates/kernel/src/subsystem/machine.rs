@@ -43,6 +43,10 @@ pub trait Machine: Any {
     /// Console `index`: 0 is the serial line, 1 the screen with its keyboard, 2 the
     /// virtual display, 3 the virtio console. One that is unplugged is not there.
     fn console(&mut self, index: usize) -> Option<&mut dyn Console>;
+    /// The port on which the host talks to a guest agent.
+    fn agent_port(&mut self) -> Option<&mut dyn Console> {
+        None
+    }
     /// Disk `index`; its place stays empty when it is unplugged.
     fn disk(&mut self, _index: usize) -> Option<&mut dyn Disk> {
         None

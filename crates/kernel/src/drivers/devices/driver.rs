@@ -65,6 +65,10 @@ pub trait Driver: Send {
         None
     }
 
+    fn agent_port(&mut self) -> Option<&mut dyn Console> {
+        None
+    }
+
     fn display(&mut self) -> Option<&mut dyn Display> {
         None
     }

@@ -26,38 +26,46 @@ pub fn controller_for(function: &Function) -> Option<&'static ControllerKind> {
     CONTROLLERS.iter().find(|kind| (kind.drives)(function))
 }
 
-pub static KINDS: &[VirtioKind] = &[
-    VirtioKind {
-        number: network::KIND,
-        limit: "NETWORK_PORTS_MAX",
-        make: |place| NetworkCard::new(place).map(boxed),
-    },
-    VirtioKind {
-        number: block::KIND,
-        limit: "DISKS_MAX",
-        make: |place| BlockDriver::new(place).map(boxed),
-    },
-    VirtioKind {
-        number: console::KIND,
-        limit: "VIRTIO_CONSOLES_MAX",
-        make: |place| (place < VIRTIO_CONSOLES_MAX).then(|| boxed(ConsoleDriver::new())),
-    },
-    VirtioKind {
-        number: entropy::KIND,
-        limit: "ENTROPY_SOURCES_MAX",
-        make: |place| (place < ENTROPY_SOURCES_MAX).then(|| boxed(EntropyDriver::new())),
-    },
-    VirtioKind {
-        number: gpu::KIND,
-        limit: "DISPLAYS_MAX",
-        make: |place| (place < DISPLAYS_MAX).then(|| boxed(GpuDriver::new())),
-    },
-    VirtioKind {
-        number: input::KIND,
-        limit: "INPUT_DEVICES_MAX",
-        make: |place| InputDriver::new(place).map(boxed),
-    },
-];
+pub static KINDS: &[VirtioKind] = &kinds::<false>();
+/// With `agent=on`.
+pub static KINDS_WITH_AGENT: &[VirtioKind] = &kinds::<true>();
+
+const fn kinds<const HAS_AGENT: bool>() -> [VirtioKind; 6] {
+    [
+        VirtioKind {
+            number: network::KIND,
+            limit: "NETWORK_PORTS_MAX",
+            make: |place| NetworkCard::new(place).map(boxed),
+        },
+        VirtioKind {
+            number: block::KIND,
+            limit: "DISKS_MAX",
+            make: |place| BlockDriver::new(place).map(boxed),
+        },
+        VirtioKind {
+            number: console::KIND,
+            limit: "VIRTIO_CONSOLES_MAX",
+            make: |place| {
+                (place < VIRTIO_CONSOLES_MAX).then(|| boxed(ConsoleDriver::new(HAS_AGENT)))
+            },
+        },
+        VirtioKind {
+            number: entropy::KIND,
+            limit: "ENTROPY_SOURCES_MAX",
+            make: |place| (place < ENTROPY_SOURCES_MAX).then(|| boxed(EntropyDriver::new())),
+        },
+        VirtioKind {
+            number: gpu::KIND,
+            limit: "DISPLAYS_MAX",
+            make: |place| (place < DISPLAYS_MAX).then(|| boxed(GpuDriver::new())),
+        },
+        VirtioKind {
+            number: input::KIND,
+            limit: "INPUT_DEVICES_MAX",
+            make: |place| InputDriver::new(place).map(boxed),
+        },
+    ]
+}
 
 fn boxed<D: Driver + 'static>(driver: D) -> Box<dyn Driver> {
     Box::new(driver)

@@ -24,6 +24,11 @@ impl Devices {
         self.of_kind(console::KIND, 0)?.console()
     }
 
+    /// The guest agent's port of the virtio console.
+    pub fn agent_port(&mut self) -> Option<&mut dyn Console> {
+        self.of_kind(console::KIND, 0)?.agent_port()
+    }
+
     /// The virtual display, once it can show something.
     pub fn display(&mut self) -> Option<&mut dyn Display> {
         self.of_kind(gpu::KIND, 0)?.display()

@@ -1,11 +1,14 @@
-//! Virtio consoles (virtio 1.2, 5.3): port 0 with a shell on it.
+//! Virtio consoles (virtio 1.2, 5.3): port 0 with a shell on it, or the port of the guest agent.
 //!
-//! The multiport feature is not negotiated, so port 0 uses queues 0 and 1, and the device
-//! sends nothing else.
+//! For a shell, the multiport feature is not negotiated, so port 0 uses queues 0 and 1, and
+//! the device sends nothing else.
 //!
 //! Invariants: input that does not fit into `input` stays with the device, so nothing typed
 //! is lost; a transmit buffer is either free or in flight.
 
+mod ports;
+
+use self::ports::Ports;
 use super::features::EVENT_INDEX;
 use super::negotiation;
 use super::protocol_error::ProtocolError;
@@ -24,6 +27,7 @@ use alloc::boxed::Box;
 pub const KIND: u16 = 3;
 
 const SIZE: u64 = 1 << 0;
+const MULTIPORT: u64 = 1 << 1;
 const RECEIVE: u16 = 0;
 const TRANSMIT: u16 = 1;
 const BUFFER_BYTES: usize = 512;
@@ -36,6 +40,7 @@ const _: () = assert!(VIRTIO_CONSOLE_RECEIVE_BYTES >= BUFFER_BYTES);
 const _: () = assert!(VIRTIO_CONSOLE_BUFFERS.is_power_of_two());
 
 pub struct ConsoleDriver {
+    is_for_agent: bool,
     session: Option<Session>,
     input: Box<fixed::Queue<u8, VIRTIO_CONSOLE_RECEIVE_BYTES>>,
     output: Box<fixed::Queue<u8, VIRTIO_CONSOLE_TRANSMIT_BYTES>>,
@@ -49,6 +54,8 @@ struct Session {
     transport: Box<dyn Transport>,
     receive: Queue,
     transmit: Queue,
+    /// For the agent, whose queues take the place of those of port 0 once it is found.
+    ports: Option<Ports>,
     memory: SharedMemory,
     /// Transmit buffers in flight, one bit each.
     busy: u32,
@@ -61,8 +68,9 @@ struct Session {
 impl ConsoleDriver {
     pub const NAME: &'static str = "virtio";
 
-    pub fn new() -> Self {
+    pub fn new(is_for_agent: bool) -> Self {
         Self {
+            is_for_agent,
             session: None,
             input: Box::default(),
             output: Box::default(),
@@ -128,12 +136,6 @@ impl ConsoleDriver {
     }
 }
 
-impl Default for ConsoleDriver {
-    fn default() -> Self {
-        Self::new()
-    }
-}
-
 impl Session {
     fn piece(&self, at: usize, bytes: usize) -> Piece {
         Piece {
@@ -147,6 +149,11 @@ impl Session {
         let piece = self.piece(index * BUFFER_BYTES, BUFFER_BYTES);
         // There is an entry for each buffer.
         let _ = self.receive.add(&[], &[piece], index as u32);
+    }
+
+    fn offer_all(&mut self) {
+        (0..usize::from(self.receive.size())).for_each(|index| self.offer(index));
+        self.receive.flush(self.transport.as_mut());
     }
 
     fn reread_size(&mut self) -> Result<(), ProtocolError> {
@@ -171,7 +178,9 @@ impl Driver for ConsoleDriver {
     }
 
     fn attach(&mut self, mut transport: Box<dyn Transport>, _: Instant) -> Result<(), StartError> {
-        let features = negotiation::negotiate(transport.as_mut(), SIZE | EVENT_INDEX, &[])?;
+        let required = self.is_for_agent.then_some((MULTIPORT, "named ports"));
+        let features =
+            negotiation::negotiate(transport.as_mut(), SIZE | EVENT_INDEX, required.as_slice())?;
         let memory = SharedMemory::allocate(MEMORY_BYTES)?;
         let has_event_index = features & EVENT_INDEX != 0;
         let mut queue = |index| {
@@ -179,9 +188,14 @@ impl Driver for ConsoleDriver {
             Queue::start(transport.as_mut(), index, size, has_event_index)
         };
         let (receive, transmit) = (queue(RECEIVE)?, queue(TRANSMIT)?);
+        let ports = self
+            .is_for_agent
+            .then(|| Ports::new(transport.as_mut(), has_event_index));
+        let ports = ports.transpose()?;
         negotiation::finish(transport.as_mut());
         let mut session = Session {
             transport,
+            ports,
             busy: 0,
             has_size: features & SIZE != 0,
             receive,
@@ -192,10 +206,10 @@ impl Driver for ConsoleDriver {
             is_stopped: false,
         };
         session.reread_size()?;
-        for index in 0..usize::from(session.receive.size()) {
-            session.offer(index);
+        match &mut session.ports {
+            Some(ports) => ports.begin(session.transport.as_mut()),
+            None => session.offer_all(),
         }
-        session.receive.flush(session.transport.as_mut());
         // The client at the other end may be a new one, so the old session's input is dropped.
         self.input.clear();
         self.output.clear();
@@ -210,6 +224,13 @@ impl Driver for ConsoleDriver {
         };
         if event.has_config_changed {
             session.reread_size()?;
+        }
+        if let Some(ports) = &mut session.ports
+            && let Some([receive, transmit]) = ports.poll(session.transport.as_mut())?
+        {
+            core::mem::swap(&mut session.receive, receive);
+            core::mem::swap(&mut session.transmit, transmit);
+            session.offer_all();
         }
         loop {
             match session.transmit.pop()? {
@@ -250,7 +271,12 @@ impl Driver for ConsoleDriver {
     }
 
     fn console(&mut self) -> Option<&mut dyn Console> {
-        let is_there = self.session.is_some();
+        let is_there = self.session.is_some() && !self.is_for_agent;
+        is_there.then_some(self)
+    }
+
+    fn agent_port(&mut self) -> Option<&mut dyn Console> {
+        let is_there = self.session.is_some() && self.is_for_agent;
         is_there.then_some(self)
     }
 }

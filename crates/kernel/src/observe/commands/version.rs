@@ -13,14 +13,17 @@ pub const ROWS: Rows = &[command(
 
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 
-fn run(_: &Call<'_>, _: &Around, report: &mut Report) -> Result<(), Failure> {
-    report
-        .fields("version")
+fn run(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
+    let mut fields = report.fields("version");
+    fields
         .text("version", VERSION)
         .value("commit", known(env!("RAYOS_BUILD_COMMIT")))
         .value("rustc", known(env!("RAYOS_BUILD_RUSTC")))
         .value("profile", known(env!("RAYOS_BUILD_PROFILE")))
         .value("target", known(env!("RAYOS_BUILD_TARGET")));
+    if let Some(name) = &around.boot().config.name {
+        fields.text("name", name);
+    }
     Ok(())
 }
 

@@ -5,7 +5,7 @@ use crate::drivers::virtio::fake::FakeDevice;
 
 fn rig() -> (FakeDevice, ConsoleDriver) {
     let device = FakeDevice::new(3, SIZE, &80u32.to_le_bytes(), &[64, 64]);
-    let mut driver = ConsoleDriver::new();
+    let mut driver = ConsoleDriver::new(false);
     driver.attach(device.transport(), Instant::ZERO).unwrap();
     (device, driver)
 }
@@ -103,12 +103,12 @@ fn a_device_that_takes_nothing_fills_the_buffer_and_no_more() {
 fn absurd_widths_are_unknown() {
     for columns in [0u32, 1, 19, 1001, 0xffff] {
         let device = FakeDevice::new(3, SIZE, &columns.to_le_bytes(), &[8, 8]);
-        let mut driver = ConsoleDriver::new();
+        let mut driver = ConsoleDriver::new(false);
         driver.attach(device.transport(), Instant::ZERO).unwrap();
         assert_eq!(Console::columns(&driver), None);
     }
     let device = FakeDevice::new(3, SIZE, &[80, 0], &[8, 8]);
-    let mut driver = ConsoleDriver::new();
+    let mut driver = ConsoleDriver::new(false);
     driver.attach(device.transport(), Instant::ZERO).unwrap();
     assert_eq!(Console::columns(&driver), None);
 }
@@ -117,7 +117,7 @@ fn absurd_widths_are_unknown() {
 fn a_console_without_its_queues_is_refused_and_lies_are_named() {
     for sizes in [&[][..], &[8], &[8, 0], &[3, 8]] {
         let device = FakeDevice::new(3, 0, &[], sizes);
-        let result = ConsoleDriver::new().attach(device.transport(), Instant::ZERO);
+        let result = ConsoleDriver::new(false).attach(device.transport(), Instant::ZERO);
         assert!(result.is_err(), "{sizes:?}");
     }
     for (queue, id) in [(0, 99), (1, 0)] {
@@ -129,4 +129,42 @@ fn a_console_without_its_queues_is_refused_and_lies_are_named() {
         assert!(Driver::console(&mut driver).is_none());
         assert_eq!(driver.write(b"into the void"), 13);
     }
+}
+
+fn agent_rig() -> (FakeDevice, ConsoleDriver) {
+    let device = FakeDevice::new(3, MULTIPORT, &[0; 8], &[32; 10]);
+    let mut driver = ConsoleDriver::new(true);
+    driver.attach(device.transport(), Instant::ZERO).unwrap();
+    (device, driver)
+}
+
+fn tell(device: &FakeDevice, (port, event): (u32, u16), name: &[u8]) {
+    let message = [&port.to_le_bytes()[..], &event.to_le_bytes(), &[1, 0], name];
+    device.answer(2, &device.take(2).unwrap(), &message.concat());
+}
+
+#[test]
+fn the_agent_gets_the_port_with_its_name_and_no_shell_sits_there() {
+    let (device, mut driver) = agent_rig();
+    tell(&device, (1, 7), b"com.redhat.spice.0\0");
+    tell(&device, (2, 7), b"org.qemu.guest_agent.0\0");
+    poll(&mut driver);
+    assert!(driver.console().is_none() && device.take(0).is_none() && device.take(4).is_none());
+    device.answer(6, &device.take(6).unwrap(), b"{}");
+    poll(&mut driver);
+    assert_eq!(driver.agent_port().unwrap().read(&mut [0; 9]), 2);
+    driver.write(b"answer");
+    assert_eq!(device.take(7).unwrap().readable, b"answer");
+}
+
+#[test]
+fn control_messages_about_any_port_do_no_harm() {
+    let (device, mut driver) = agent_rig();
+    for round in 0..1000_u32 {
+        let port = [0, 4, u32::MAX, 3, 1][round as usize % 5];
+        tell(&device, (port, round as u16 % 9), b"org.qemu.guest_agent.0");
+        poll(&mut driver);
+    }
+    let open = [4, 6, 8].map(|queue| device.take(queue).is_some());
+    assert_eq!(open.iter().filter(|it| **it).count(), 1);
 }

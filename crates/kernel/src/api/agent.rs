@@ -1,0 +1,240 @@
+//! The QEMU guest agent: tells the host who the node is, and shuts it down on request.
+//!
+//! Nothing here runs commands or reads files for the host.
+//!
+//! Limits: `AGENT_REQUEST_BYTES_MAX`; one request a tick, and none while an answer waits for room.
+
+use crate::base::log::Level;
+use crate::base::machine::PowerAction;
+use crate::base::measurement::Visit;
+use crate::base::time::Instant;
+use crate::net::network::Network;
+use crate::security::Security;
+use crate::security::audit::{Event, Kind, Verb};
+use crate::subsystem::{Around, Entry, Subsystem};
+use alloc::boxed::Box;
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+use core::net::IpAddr;
+use serde_json::{Deserializer, Value, json};
+
+limits! {
+    /// Bytes of a request to the guest agent; those that it knows have less than 100.
+    AGENT_REQUEST_BYTES_MAX = 512;
+}
+
+pub const ENTRY: Entry = Entry {
+    limits: &[OWN],
+    ..Entry::of(|around| {
+        Box::new(Agent {
+            is_on: around.boot().config.has_agent,
+            ..Agent::default()
+        })
+    })
+};
+
+/// No JSON has this byte; a client sends it to make the agent forget half a request.
+const DELIMITER: u8 = 0xff;
+const VERSION: &str = env!("CARGO_PKG_VERSION");
+const SHUTDOWN: &str = "guest-shutdown";
+const SYNC_DELIMITED: &str = "guest-sync-delimited";
+
+type Handler = fn(&Value, &mut Around) -> Result<Value, &'static str>;
+
+const COMMANDS: [(&str, Handler); 9] = [
+    ("guest-ping", |_, _| Ok(json!({}))),
+    ("guest-sync", sync),
+    (SYNC_DELIMITED, sync),
+    ("guest-info", info),
+    ("guest-get-osinfo", system),
+    ("guest-get-host-name", |_, around| {
+        Ok(json!({"host-name": around.get::<Network>().host_name.as_str()}))
+    }),
+    ("guest-get-time", |_, around| {
+        Ok(around
+            .clock
+            .at(around.now())
+            .ok_or("the clock is not set")?
+            .as_nanos()
+            .into())
+    }),
+    ("guest-network-get-interfaces", interfaces),
+    (SHUTDOWN, shut_down),
+];
+
+counters! {
+    /// What the host has asked of the guest agent.
+    pub struct Counters: "agent" {
+        /// Requests to the guest agent.
+        requests,
+        /// Requests that the guest agent has answered with an error.
+        errors,
+    }
+}
+
+#[derive(Default)]
+pub struct Agent {
+    is_on: bool,
+    input: Vec<u8>,
+    output: Vec<u8>,
+    /// Another request may have come with the last one.
+    has_more: bool,
+    counters: Counters,
+}
+
+impl Agent {
+    /// The next whole request, or why the input is none.
+    fn take_request(&mut self) -> Option<Result<Value, &'static str>> {
+        if let Some(at) = self.input.iter().rposition(|it| *it == DELIMITER) {
+            self.input.drain(..=at);
+        }
+        let mut values = Deserializer::from_slice(&self.input).into_iter::<Value>();
+        let (request, used) = match values.next() {
+            Some(Ok(request)) => (Some(Ok(request)), values.byte_offset()),
+            Some(Err(error)) if error.is_eof() && self.input.len() < AGENT_REQUEST_BYTES_MAX => {
+                return None;
+            }
+            Some(Err(_)) => {
+                let line = self.input.iter().position(|it| *it == b'\n');
+                (
+                    Some(Err("invalid JSON, or too long")),
+                    line.map_or(self.input.len(), |at| at + 1),
+                )
+            }
+            None => (None, self.input.len()),
+        };
+        self.input.drain(..used);
+        request
+    }
+
+    fn answer(&mut self, around: &mut Around, request: Result<Value, &'static str>) {
+        let error = |class: &str, text: &str| json!({"error": {"class": class, "desc": text}});
+        let fields = request.as_ref().unwrap_or(&Value::Null);
+        let name = fields["execute"].as_str().unwrap_or_default();
+        let mut answer = match (&request, COMMANDS.iter().find(|it| it.0 == name)) {
+            (Err(why), _) => error("GenericError", why),
+            (_, None) => error(
+                "CommandNotFound",
+                &format!("The command {name} has not been found"),
+            ),
+            (_, Some((_, run))) => match run(&fields["arguments"], around) {
+                Ok(value) => json!({"return": value}),
+                Err(why) => error("GenericError", why),
+            },
+        };
+        let has_failed = answer.get("error").is_some();
+        self.counters.requests += 1;
+        self.counters.errors += u64::from(has_failed);
+        if let Some(id) = fields.get("id") {
+            answer["id"] = id.clone();
+        }
+        if name == SYNC_DELIMITED {
+            self.output.push(DELIMITER);
+        }
+        if name != SHUTDOWN || has_failed {
+            self.output
+                .extend(answer.to_string().bytes().chain([b'\n']));
+        }
+    }
+
+    fn flush(&mut self, around: &mut Around) {
+        if let Some(port) = around.machine.agent_port() {
+            self.output.drain(..port.write(&self.output));
+        }
+    }
+}
+
+fn sync(arguments: &Value, _: &mut Around) -> Result<Value, &'static str> {
+    arguments.get("id").cloned().ok_or("missing id")
+}
+
+fn info(_: &Value, _: &mut Around) -> Result<Value, &'static str> {
+    let describe =
+        |name| json!({"name": name, "enabled": true, "success-response": name != SHUTDOWN});
+    let commands: Vec<_> = COMMANDS.iter().map(|it| describe(it.0)).collect();
+    Ok(json!({"version": VERSION, "supported_commands": commands}))
+}
+
+fn system(_: &Value, _: &mut Around) -> Result<Value, &'static str> {
+    Ok(json!({
+        "id": "rayos", "name": "RayOS", "pretty-name": format!("RayOS {VERSION}"),
+        "version": VERSION, "kernel-release": VERSION, "machine": "x86_64",
+    }))
+}
+
+fn interfaces(_: &Value, around: &mut Around) -> Result<Value, &'static str> {
+    let address = |address: IpAddr, prefix: u8| {
+        let family = if address.is_ipv4() { "ipv4" } else { "ipv6" };
+        json!({"ip-address": address.to_string(), "ip-address-type": family, "prefix": prefix})
+    };
+    let all = around.get::<Network>().view().interfaces().map(|(_, it)| {
+        let ipv4 = it.ipv4.iter().map(|own| address(own.address, own.length));
+        let ipv6 = it
+            .slaac
+            .addresses()
+            .map(|own| address(own.address.into(), own.prefix_length));
+        let hardware: [String; 6] = it.hardware.0.map(|byte| format!("{byte:02x}"));
+        json!({
+            "name": it.name.as_str(),
+            "hardware-address": hardware.join(":"),
+            "ip-addresses": ipv4.chain(ipv6).collect::<Vec<_>>(),
+        })
+    });
+    Ok(all.collect())
+}
+
+fn shut_down(arguments: &Value, around: &mut Around) -> Result<Value, &'static str> {
+    let (action, name) = match arguments["mode"].as_str() {
+        None | Some("powerdown" | "halt") => (PowerAction::PowerOff, "poweroff"),
+        Some("reboot") => (PowerAction::Reboot, "reboot"),
+        Some(_) => return Err("mode must be powerdown, halt or reboot"),
+    };
+    let (now, text) = (
+        around.now(),
+        format_args!("{name} requested by the host through the guest agent"),
+    );
+    around.note(Level::Warn, "power", text);
+    let event = Event::new(Kind::System, Verb::Perform, name).text(text);
+    around.get_mut::<Security>().audit.append(now, event);
+    around.want_power(action);
+    Ok(Value::Null)
+}
+
+impl Subsystem for Agent {
+    fn step(&mut self, around: &mut Around) {
+        if !self.is_on {
+            return;
+        }
+        self.flush(around);
+        self.has_more = false;
+        let Some(port) = around
+            .machine
+            .agent_port()
+            .filter(|_| self.output.is_empty())
+        else {
+            return;
+        };
+        let mut bytes = [0; 64];
+        let count = port.read(&mut bytes[..(AGENT_REQUEST_BYTES_MAX - self.input.len()).min(64)]);
+        self.input.extend(&bytes[..count]);
+        self.has_more = count > 0;
+        if !self.input.is_empty()
+            && let Some(request) = self.take_request()
+        {
+            self.answer(around, request);
+            self.flush(around);
+            self.has_more = true;
+        }
+    }
+
+    fn next_deadline(&self, _: &Around) -> Option<Instant> {
+        self.has_more.then_some(Instant::ZERO)
+    }
+
+    fn visit_measurements(&self, _: &Around, visit: &mut Visit<'_>) {
+        if self.is_on {
+            self.counters.visit(&[], visit);
+        }
+    }
+}

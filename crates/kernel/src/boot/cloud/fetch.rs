@@ -1,0 +1,71 @@
+//! Starts the devices and reads the disks, while no subsystem exists yet that could.
+//!
+//! Limits: the disks get `PATIENCE` in all.
+
+use super::settings::translate;
+use super::volume;
+use crate::base::disk::{DiskOperation, DiskRequest, SECTOR_BYTES};
+use crate::base::time::Duration;
+use crate::limits::DISKS_MAX;
+use crate::sched;
+use crate::subsystem::Machine;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+const PATIENCE: Duration = Duration::from_secs(10);
+/// If an interrupt does not come sooner.
+const LOOK_AGAIN: Duration = Duration::from_millis(1);
+
+/// The `key=value` words of the first disk with the label `cidata`.
+pub fn fetch(machine: &mut dyn Machine) -> Result<Vec<String>, &'static str> {
+    // That has a time limit of its own.
+    while !machine.are_devices_started() {
+        poll(machine);
+    }
+    let until = machine.now() + PATIENCE;
+    let mut buffer = machine.take_buffer(SECTOR_BYTES);
+    for index in 0..DISKS_MAX {
+        let Some(sectors) = machine.disk(index).map(|disk| disk.facts().sectors) else {
+            continue;
+        };
+        let found = volume::read(sectors, &mut |sector| {
+            let disk = machine.disk(index)?;
+            let request = DiskRequest {
+                tag: u64::MAX,
+                operation: DiskOperation::Read,
+                sector,
+                sectors: 1,
+                data: Some(buffer.take()?).into(),
+            };
+            if let Err((_, request)) = disk.submit(request) {
+                buffer = request.data.into_one();
+                return None;
+            }
+            disk.kick();
+            while machine.now() < until {
+                poll(machine);
+                if let Some(done) = machine.disk(index)?.completed() {
+                    buffer = done.request.data.into_one();
+                    done.result.ok()?;
+                    return buffer.as_ref()?.bytes().first_chunk().copied();
+                }
+            }
+            // The storage subsystem ignores a late answer, whose tag is none of its own.
+            None
+        });
+        if let Some(files) = found {
+            return translate(&files?);
+        }
+    }
+    match buffer {
+        Some(_) => Err("no disk has the label cidata; attach it as a disk, not as a CD-ROM"),
+        None => Err("a disk does not answer"),
+    }
+}
+
+fn poll(machine: &mut dyn Machine) {
+    if !machine.rest_devices(machine.now()) {
+        sched::park_until(machine.now() + LOOK_AGAIN);
+    }
+    machine.poll_devices(machine.now());
+}

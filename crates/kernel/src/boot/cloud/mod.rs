@@ -1,0 +1,12 @@
+//! Takes settings from the NoCloud disk of cloud-init, before anything uses them.
+
+#[cfg(target_os = "none")]
+mod fetch;
+pub mod settings;
+#[cfg(test)]
+mod tests;
+pub mod volume;
+mod yaml;
+
+#[cfg(target_os = "none")]
+pub(super) use fetch::fetch;

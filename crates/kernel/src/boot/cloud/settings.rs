@@ -1,0 +1,128 @@
+//! Turns the files of a NoCloud disk into the kernel's `key=value` words.
+
+use super::volume::Files;
+use super::yaml::{Scalars, scalars};
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::net::Ipv4Addr;
+
+const DEFAULT_ROUTES: [&str; 2] = ["default", "0.0.0.0/0"];
+
+/// Later words override earlier ones.
+pub fn translate([meta, network, user]: &Files) -> Result<Vec<String>, &'static str> {
+    if !user.trim().is_empty() && !user.starts_with("#cloud-config") {
+        return Err("user-data does not begin with #cloud-config; the disk is ignored");
+    }
+    let (meta, user) = (scalars(meta), scalars(user));
+    let name = find(&user, "hostname").or(find(&meta, "local-hostname"));
+    let mut words: Vec<_> = name.map(|it| ("name", it.into())).into_iter().collect();
+    words.extend(network_words(&scalars(network)));
+    for (path, value) in &user {
+        let Some(key) = path.strip_prefix("rayos/") else {
+            continue;
+        };
+        match (key.split_once('/'), words.last_mut()) {
+            // A rule has commas itself, and `alert` can be repeated.
+            (Some((key, item)), Some((last, list)))
+                if key == *last && item != "0" && key != "alert" =>
+            {
+                list.extend([",", value]);
+            }
+            (Some((key, _)), _) => words.push((key, (*value).into())),
+            (None, _) => words.push((key, (*value).into())),
+        }
+    }
+    // With a blank in it, a secret would be shown in part; an empty value is reported.
+    let word = |(key, value): (&str, String)| match value.contains(char::is_whitespace) {
+        true => format!("{key}="),
+        false => format!("{key}={value}"),
+    };
+    Ok(words.into_iter().map(word).collect())
+}
+
+fn find<'a>(all: &Scalars<'a>, path: &str) -> Option<&'a str> {
+    all.iter().find(|it| it.0 == path).map(|it| it.1)
+}
+
+/// What is below a path, without that part of its paths.
+fn below<'a>(all: &Scalars<'a>, start: &str) -> Scalars<'a> {
+    let inner = |(path, value): &(String, &'a str)| {
+        Some((path.strip_prefix(start)?.strip_prefix('/')?.into(), *value))
+    };
+    all.iter().filter_map(inner).collect()
+}
+
+/// The members of a list or a map, in their order.
+fn members<'a>(all: &Scalars<'a>, path: &str) -> Vec<Scalars<'a>> {
+    let (mut members, mut last) = (Vec::<Scalars<'a>>::new(), String::new());
+    for (path, value) in below(all, path) {
+        let (name, inner) = path.split_once('/').unwrap_or((&path, ""));
+        match members.last_mut().filter(|_| name == last) {
+            Some(member) => member.push((inner.into(), value)),
+            None => members.push([(inner.into(), value)].into()),
+        }
+        last = name.into();
+    }
+    members
+}
+
+/// Of the first interface, in version 1 or 2 of cloud-init's format.
+fn network_words(all: &Scalars<'_>) -> Vec<(&'static str, String)> {
+    let wrapped = below(all, "network");
+    let all = if wrapped.is_empty() { all } else { &wrapped };
+    let config = members(all, "config");
+    let of_type = |wanted| config.iter().find(|it| find(it, "type") == Some(wanted));
+    let subnets = of_type("physical").map(|it| members(it, "subnets"));
+    let mut interfaces = members(all, "ethernets")
+        .into_iter()
+        .take(1)
+        .chain(subnets.into_iter().flatten());
+    let Some((address, interface)) = interfaces.find_map(|it| Some((address_of(&it)?, it))) else {
+        return Vec::new();
+    };
+    let mut words = Vec::from([("ip", address)]);
+    let routes = members(&interface, "routes");
+    let defaults = routes
+        .iter()
+        .filter(|it| find(it, "to").is_some_and(|to| DEFAULT_ROUTES.contains(&to)));
+    let named = ["gateway4", "gateway"]
+        .into_iter()
+        .filter_map(|key| find(&interface, key));
+    let gateway = named
+        .chain(defaults.filter_map(|it| find(it, "via")))
+        .find(|it| !it.contains(':'));
+    words.extend(gateway.map(|it| ("gateway", it.into())));
+    let mut servers = below(&interface, "nameservers/addresses");
+    servers.extend(below(&interface, "dns_nameservers"));
+    servers.extend(
+        of_type("nameserver")
+            .into_iter()
+            .flat_map(|it| below(it, "address")),
+    );
+    if !servers.is_empty() {
+        words.push((
+            "dns",
+            servers.iter().map(|it| it.1).collect::<Vec<_>>().join(","),
+        ));
+    }
+    words
+}
+
+/// The value of `ip`, if an interface or a subnet has IPv4.
+fn address_of(interface: &Scalars<'_>) -> Option<String> {
+    let listed = below(interface, "addresses").into_iter().map(|it| it.1);
+    let fixed = listed
+        .chain(find(interface, "address"))
+        .find(|it| !it.contains(':'));
+    let mask = find(interface, "netmask").and_then(|it| it.parse::<Ipv4Addr>().ok());
+    let is_dhcp = matches!(find(interface, "dhcp4"), Some("true" | "yes"))
+        || matches!(find(interface, "type"), Some("dhcp" | "dhcp4"));
+    match (fixed, mask) {
+        (Some(address), Some(mask)) if !address.contains('/') => {
+            Some(format!("{address}/{}", mask.to_bits().leading_ones()))
+        }
+        (Some(address), _) => Some(address.into()),
+        (None, _) => is_dhcp.then(|| "dhcp".into()),
+    }
+}

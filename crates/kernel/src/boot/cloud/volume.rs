@@ -1,0 +1,156 @@
+//! Finds the files of a NoCloud disk: ISO 9660 (ECMA-119) or FAT, with the label `cidata`.
+//!
+//! Limits: `FILE_BYTES_MAX` of a file, `ENTRIES_MAX` of the root directory.
+
+use crate::base::disk::SECTOR_BYTES;
+use crate::storage::fat::{FatError, Geometry, Reading, Sector, Sectors, Stage, Stamp, Stop, Walk};
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+
+const NAMES: [&str; 3] = ["meta-data", "network-config", "user-data"];
+const FILE_BYTES_MAX: usize = 64 << 10;
+const ENTRIES_MAX: usize = 256;
+/// Sectors that are read of a FAT volume at most: its chains may be as long as the disk.
+const READS_MAX: usize = 4096;
+const BLOCK_BYTES: usize = 2048;
+const DESCRIPTORS: core::ops::Range<u32> = 16..24;
+const PRIMARY: u8 = 1;
+const JOLIET: u8 = 2;
+/// Where the name begins in a directory record.
+const NAME_AT: usize = 33;
+
+const DAMAGED: &str = "the disk with the label cidata is damaged or cannot be read";
+const TOO_LONG: &str = "a file of the disk with the label cidata is longer than 64 KiB";
+
+/// The texts of `NAMES`; a file that is missing is empty.
+pub type Files = [String; 3];
+pub type ReadSector<'a> = &'a mut dyn FnMut(u64) -> Option<Sector>;
+
+/// `None` if the disk is another one.
+pub fn read(sectors: u64, read: ReadSector<'_>) -> Option<Result<Files, &'static str>> {
+    let is_label = |label: &[u8]| label.trim_ascii_end().eq_ignore_ascii_case(b"cidata");
+    if let Ok(geometry) = Geometry::parse(&read(0)?, sectors) {
+        return is_label(&geometry.label).then(|| read_fat(&geometry, read));
+    }
+    let first = extent(read, DESCRIPTORS.start, SECTOR_BYTES).ok()?;
+    (first[1..6] == *b"CD001" && is_label(&first[40..72])).then(|| read_iso(read))
+}
+
+fn extent(read: ReadSector<'_>, block: u32, bytes: usize) -> Result<Vec<u8>, &'static str> {
+    if bytes > FILE_BYTES_MAX {
+        return Err(TOO_LONG);
+    }
+    let first = u64::from(block) * (BLOCK_BYTES / SECTOR_BYTES) as u64;
+    let mut all = Vec::new();
+    for sector in (first..).take(bytes.div_ceil(SECTOR_BYTES)) {
+        all.extend(read(sector).ok_or(DAMAGED)?);
+    }
+    all.truncate(bytes);
+    Ok(all)
+}
+
+/// The contents of what a directory record names.
+fn contents(read: ReadSector<'_>, record: &[u8]) -> Result<Vec<u8>, &'static str> {
+    let number = |at: usize| Some(u32::from_le_bytes(*record.get(at..)?.first_chunk()?));
+    let (block, bytes) = number(2).zip(number(10)).ok_or(DAMAGED)?;
+    extent(read, block, bytes as usize)
+}
+
+/// The names are too long for plain ISO 9660, so they are those of Rock Ridge or Joliet.
+fn read_iso(read: ReadSector<'_>) -> Result<Files, &'static str> {
+    let mut files = Files::default();
+    for block in DESCRIPTORS {
+        let descriptor = extent(read, block, SECTOR_BYTES)?;
+        match descriptor[0] {
+            PRIMARY | JOLIET => {}
+            u8::MAX => break,
+            _ => continue,
+        }
+        let root = contents(read, &descriptor[156..190])?;
+        let records = root
+            .chunks(BLOCK_BYTES)
+            .flat_map(|block| items(block, 0, NAME_AT));
+        for record in records.take(ENTRIES_MAX) {
+            let name = name_of(record).unwrap_or_default();
+            let index = NAMES.iter().position(|it| it.as_bytes() == name);
+            if let Some(file) = index.map(|it| &mut files[it]).filter(|it| it.is_empty()) {
+                *file = String::from_utf8_lossy(&contents(read, record)?).into();
+            }
+        }
+    }
+    Ok(files)
+}
+
+/// Items that follow each other, each with its length at the same place.
+fn items(mut rest: &[u8], length_at: usize, least: usize) -> impl Iterator<Item = &[u8]> {
+    core::iter::from_fn(move || {
+        let length = Some(usize::from(*rest.get(length_at)?)).filter(|it| *it >= least)?;
+        rest.split_off(..length)
+    })
+}
+
+fn name_of(record: &[u8]) -> Option<Vec<u8>> {
+    let end = NAME_AT + usize::from(record[NAME_AT - 1]);
+    let extensions = record.get(end.next_multiple_of(2)..).unwrap_or_default();
+    let name = match items(extensions, 2, 4).find(|it| it.starts_with(b"NM")) {
+        Some(rock_ridge) => rock_ridge.get(5..)?,
+        None => record.get(NAME_AT..end)?,
+    };
+    // Joliet has two bytes for each letter; a version may follow.
+    let letters = name.iter().copied().filter(|it| *it != 0);
+    Some(letters.take_while(|it| *it != b';').collect())
+}
+
+struct ReadOnly<'a> {
+    read: ReadSector<'a>,
+    reads: usize,
+    last: Option<(u64, Sector)>,
+}
+
+impl Sectors for ReadOnly<'_> {
+    fn stamp(&self) -> Stamp {
+        Stamp::FIRST
+    }
+
+    fn read(&mut self, sector: u64) -> Result<&Sector, Stop> {
+        self.reads += 1;
+        if self.last.as_ref().is_none_or(|(last, _)| *last != sector) {
+            self.last = (self.read)(sector).map(|bytes| (sector, bytes));
+        }
+        let last = self.last.as_ref().filter(|_| self.reads <= READS_MAX);
+        last.map(|(_, bytes)| bytes).ok_or(Stop::Miss(sector))
+    }
+
+    fn change(&mut self, _: u64, _: Stage) -> Result<&mut Sector, Stop> {
+        Err(FatError::ReadOnly.into())
+    }
+
+    fn replace(&mut self, sector: u64, stage: Stage) -> Result<&mut Sector, Stop> {
+        self.change(sector, stage)
+    }
+}
+
+fn read_fat(geometry: &Geometry, read: ReadSector<'_>) -> Result<Files, &'static str> {
+    let sectors = &mut ReadOnly {
+        read,
+        reads: 0,
+        last: None,
+    };
+    let (mut files, mut walk) = (Files::default(), Walk::new(geometry.root_cluster()));
+    while let Some(item) = walk.next(sectors, geometry).map_err(|_| DAMAGED)? {
+        let name = item.name.to_string();
+        let Some(index) = NAMES.iter().position(|it| it.eq_ignore_ascii_case(&name)) else {
+            continue;
+        };
+        if item.size as usize > FILE_BYTES_MAX {
+            return Err(TOO_LONG);
+        }
+        let (mut reading, mut bytes) = (Reading::new(item.first, item.size), Vec::new());
+        while !reading.is_done() {
+            let read = reading.next(sectors, geometry, &mut |piece| bytes.extend(piece));
+            read.map_err(|_| DAMAGED)?;
+        }
+        files[index] = String::from_utf8_lossy(&bytes).into();
+    }
+    Ok(files)
+}
