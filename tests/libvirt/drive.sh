@@ -17,11 +17,19 @@ END
 mount --bind "$directory/passwd" /etc/passwd
 mount --bind "$directory/group" /etc/group
 
-v() { virsh -q -c "qemu:///embed?root=$directory/libvirt" "$@"; }
-v create "$directory/libvirt.xml"
-until v domifaddr node7 --source agent | grep 10.77.0.7/24; do sleep 0.5; done
-v guestinfo node7 --os --hostname
-v domtime node7
-# virsh fails if the machine is gone before libvirt has heard of its end.
-v shutdown node7 --mode agent || true
-while v list | grep -q node7; do sleep 0.2; done
+said=$directory/said
+# Repeats a command until virsh has said a text.
+ask() {
+    until grep -qs "$2" "$said"; do
+        echo "$1"
+        sleep 0.5
+    done
+}
+# One virsh for all of it: only while it runs does libvirt hear that the agent has come up.
+{
+    echo "create $directory/libvirt.xml"
+    ask "domifaddr node7 --source agent" 10.77.0.7/24
+    echo "guestinfo node7 --os --hostname; domtime node7; shutdown node7 --mode agent"
+    ask "domstate node7" "failed to get domain"
+} | virsh -q -c "qemu:///embed?root=$directory/libvirt" >"$said" 2>&1
+cat "$said"

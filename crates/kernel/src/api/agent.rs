@@ -1,4 +1,4 @@
-//! The QEMU guest agent: tells the host who the node is, and shuts it down on request.
+//! The QEMU guest agent: describes the node to its host, and shuts it down.
 //!
 //! Nothing here runs commands or reads files for the host.
 //!

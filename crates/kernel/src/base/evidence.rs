@@ -1,4 +1,4 @@
-//! What subsystems saw that may be part of an attack, on its way to `observe::threat`.
+//! What may be part of an attack, on its way to `observe::threat`.
 //!
 //! Only failures are evidence, so honest work pays nothing for it.
 

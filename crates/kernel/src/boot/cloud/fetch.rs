@@ -1,4 +1,4 @@
-//! Starts the devices and reads the disks, while no subsystem exists yet that could.
+//! Starts the devices and reads the disks, before any subsystem exists.
 //!
 //! Limits: the disks get `PATIENCE` in all.
 

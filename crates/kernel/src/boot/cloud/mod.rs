@@ -1,4 +1,4 @@
-//! Takes settings from the NoCloud disk of cloud-init, before anything uses them.
+//! Takes settings from cloud-init's NoCloud disk, before anything uses them.
 
 #[cfg(target_os = "none")]
 mod fetch;

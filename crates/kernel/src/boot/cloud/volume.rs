@@ -1,4 +1,4 @@
-//! Finds the files of a NoCloud disk: ISO 9660 (ECMA-119) or FAT, with the label `cidata`.
+//! Finds the files of a NoCloud disk: ISO 9660 or FAT, labelled `cidata`.
 //!
 //! Limits: `FILE_BYTES_MAX` of a file, `ENTRIES_MAX` of the root directory.
 

@@ -1,4 +1,4 @@
-//! Reads the scalars of a YAML or JSON text with their paths, such as `ethernets/eth0/addresses/0`.
+//! Reads the scalars of YAML or JSON with their paths, such as `peers/0`.
 //!
 //! It skips what it does not know (anchors, tags, texts of several lines), because most of a cloud-config is for others.
 //!

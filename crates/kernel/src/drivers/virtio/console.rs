@@ -1,4 +1,4 @@
-//! Virtio consoles (virtio 1.2, 5.3): port 0 with a shell on it, or the port of the guest agent.
+//! Virtio consoles (virtio 1.2, 5.3): a shell on port 0, or the guest agent.
 //!
 //! For a shell, the multiport feature is not negotiated, so port 0 uses queues 0 and 1, and
 //! the device sends nothing else.

@@ -1,4 +1,4 @@
-//! Takes responses and takes them back, within limits that keep an attacker from using them.
+//! Takes and undoes responses, within limits that stop their misuse.
 
 use super::signs::{Response, Sign};
 use super::{THREAT_ACTIONS_MAX, Threats};

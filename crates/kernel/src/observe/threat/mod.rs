@@ -1,4 +1,4 @@
-//! The threat monitor: recognises attacks, records them, and responds if it may.
+//! The threat monitor: detects attacks, records them, and responds if it may.
 //!
 //! Failures come as evidence in the tick in which they happen; levels are sampled in a tick that happens anyway.
 //!

@@ -1,4 +1,4 @@
-//! Reads counters that others keep anyway, once a second, and compares them with their baselines.
+//! Compares the counters of others with their baselines, once a second.
 
 use super::Threats;
 use super::baseline::Baseline;

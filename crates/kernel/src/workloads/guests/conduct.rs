@@ -1,4 +1,4 @@
-//! What the threat monitor sees of virtual machines, and what it can do to them.
+//! What the threat monitor sees of virtual machines, and can do to them.
 
 use super::Guests;
 use super::guest::{Body, KILLED};

@@ -1,4 +1,4 @@
-//! Finds the guest agent's port among those of a virtio console (virtio 1.2, 5.3.6.2).
+//! Finds the guest agent's port of a virtio console (virtio 1.2, 5.3.6.2).
 //!
 //! Limits: ports 1 to `PORTS_MAX`, because all queues must be set up before the device names its ports.
 
