@@ -16,6 +16,10 @@ fn main() -> ExitCode {
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
     let [policy, workload] = match words[..] {
         ["operations"] => return show(&operations::measure()),
+        ["attacks"] | ["attacks", "--long"] => {
+            print!("{}", rayos_sim::attacks::report(words.len() > 1));
+            return ExitCode::SUCCESS;
+        }
         ["schedule"] => return show(&rayos_sim::packing::compare()),
         ["schedule", file] => {
             let text = std::fs::read_to_string(file).map_err(|error| error.to_string());

@@ -35,6 +35,7 @@ mod store;
 mod tcp_peer;
 mod tenants;
 mod terminal;
+mod threats;
 mod time;
 mod tls;
 mod tpm;
