@@ -30,6 +30,7 @@ mod migration;
 mod network;
 mod notary;
 mod power_cut;
+mod quic;
 mod real_time;
 mod registry;
 mod replicas;

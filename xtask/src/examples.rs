@@ -75,6 +75,10 @@ pub fn python_package(package: &str) -> anyhow::Result<PathBuf> {
     install("pip", &["--no-deps", "--no-compile", "--target"], package)
 }
 
+pub fn python_package_with_dependencies(package: &str) -> anyhow::Result<PathBuf> {
+    install("pip", &["--no-compile", "--target"], package)
+}
+
 fn install(program: &str, options: &[&str], package: &str) -> anyhow::Result<PathBuf> {
     let packages = workspace::cache().join("packages");
     let directory = packages.join(package);

@@ -289,7 +289,7 @@ limits! {
     /// Bytes of an HTTP request's body.
     HTTP_BODY_BYTES_MAX = 2048;
     /// Bytes of an HTTP response's header.
-    HTTP_ANSWER_HEADER_MAX = 896;
+    HTTP_ANSWER_HEADER_MAX = 928;
     /// HTTP requests in the request log.
     HTTP_REQUESTS_SHOWN = 32;
     /// Bytes of a path in the request log.

@@ -11,7 +11,7 @@ use alloc::string::{String, ToString};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::net::SocketAddr;
-use rustls::client::{Resumption, UnbufferedClientConnection};
+use rustls::client::{Resumption, UnbufferedClientConnection, WebPkiServerVerifier};
 use rustls::pki_types::ServerName;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{ResolvesServerCert, UnbufferedServerConnection, WebPkiClientVerifier};
@@ -27,6 +27,8 @@ pub enum Alpn {
     Http2,
     /// HTTP/2, or else HTTP/1.
     Http,
+    /// Only over QUIC.
+    Http3,
 }
 
 /// Our side of a connection.
@@ -43,6 +45,10 @@ pub enum Role {
 pub struct Config {
     /// The node's own certificate.
     pub identity: Certificate,
+    pub(crate) provider: Provider,
+    pub(crate) resolver: Arc<Resolver>,
+    /// Checks the certificates of servers.
+    pub(crate) servers: Arc<WebPkiServerVerifier>,
     server: ServerConfig,
     node_server: ServerConfig,
     client: (ClientConfig, Arc<Tickets>),
@@ -64,13 +70,13 @@ impl Config {
     ) -> Result<Self, TlsError> {
         let identity = authority.issue(names, provider)?;
         certificates.push(identity.clone());
-        let resolver = Resolver {
+        let resolver = Arc::new(Resolver {
             certificates,
             fallback: fallback.unwrap_or(&identity).chain.clone(),
             authority: authority.clone(),
             provider: provider.clone(),
             issued: Cache::new(),
-        };
+        });
         let mut own_root = RootCertStore::empty();
         own_root.add(authority.root.clone())?;
         roots.add(authority.root.clone())?;
@@ -86,14 +92,22 @@ impl Config {
             .clone()
             .with_root_certificates(own_root)
             .with_client_cert_resolver(own.clone());
-        let client = client.with_root_certificates(roots).with_no_client_auth();
+        let servers =
+            WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider.crypto.clone());
+        let servers = servers.build().map_err(|_| TlsError::Internal)?;
+        let client = client
+            .with_webpki_verifier(servers.clone())
+            .with_no_client_auth();
         Ok(Self {
             identity,
             server: server(
                 provider,
                 WebPkiClientVerifier::no_client_auth(),
-                Arc::new(resolver),
+                resolver.clone(),
             )?,
+            provider: provider.clone(),
+            resolver,
+            servers,
             node_server: server(provider, nodes, own)?,
             client: (client, Arc::new(Cache::new())),
             node_client: (node_client, Arc::new(Cache::new())),
@@ -146,6 +160,7 @@ impl Alpn {
             Self::None => &[],
             Self::Http1 => &["http/1.1", "http/1.0"],
             Self::Http2 => &["h2"],
+            Self::Http3 => &["h3"],
             Self::Http => &["h2", "http/1.1", "http/1.0"],
         };
         names.iter().map(|name| name.as_bytes().to_vec()).collect()

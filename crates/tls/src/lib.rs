@@ -14,6 +14,7 @@ mod config;
 mod connection;
 mod error;
 mod provider;
+pub mod quic;
 mod resolver;
 mod resumption;
 #[cfg(test)]

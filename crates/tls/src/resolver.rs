@@ -20,6 +20,12 @@ pub struct Resolver {
 }
 
 impl Resolver {
+    /// `name` is in lower case.
+    pub fn choose(&self, name: Option<&str>, schemes: &[SignatureScheme]) -> Arc<CertifiedKey> {
+        let named = name.and_then(|name| self.find(name, schemes).or_else(|| self.issue(name)));
+        named.unwrap_or_else(|| self.fallback.clone())
+    }
+
     /// An exact name goes before a wildcard.
     fn find(&self, name: &str, schemes: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
         let with = |fits: &dyn Fn(&String) -> bool| {
@@ -56,10 +62,6 @@ impl Resolver {
 
 impl ResolvesServerCert for Resolver {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        let named = hello.server_name().and_then(|name| {
-            self.find(name, hello.signature_schemes())
-                .or_else(|| self.issue(name))
-        });
-        named.or_else(|| Some(self.fallback.clone()))
+        Some(self.choose(hello.server_name(), hello.signature_schemes()))
     }
 }

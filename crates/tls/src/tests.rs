@@ -3,14 +3,14 @@
 use crate::*;
 use std::sync::LazyLock;
 
-const NOW: u64 = 1_800_000_000;
-const DAY: u64 = 86_400;
+pub const NOW: u64 = 1_800_000_000;
+pub const DAY: u64 = 86_400;
 
-static OURS: LazyLock<Authority> = LazyLock::new(|| Authority::new(b"ours").unwrap());
+pub static OURS: LazyLock<Authority> = LazyLock::new(|| Authority::new(b"ours").unwrap());
 static THEIRS: LazyLock<Authority> = LazyLock::new(|| Authority::new(b"theirs").unwrap());
 
 /// A node that has both authorities among its roots.
-fn node(authority: &Authority, seed: u8, now: u64) -> Config {
+pub fn node(authority: &Authority, seed: u8, now: u64) -> Config {
     let provider = Provider::new([seed; 32]);
     provider.set_time(now);
     let names = ["node1".into(), "10.0.0.1".into()];

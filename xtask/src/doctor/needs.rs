@@ -246,6 +246,8 @@ pub static NEEDS: &[Need] = &[
         probe: || version("chronyd", "--version", "version "),
         remedy: |system| system.packages(&["chrony"]),
     },
+    program! { "gtlsclient" from "ngtcp2-client", Tests: "is an independent client of HTTP/3" },
+    program! { "gtlsserver" from "ngtcp2-server", Tests: "is an independent server of HTTP/3" },
     program! { "docker-registry" from "docker-registry", Tests: "holds images that the kernel pulls" },
     Need {
         name: "curl",

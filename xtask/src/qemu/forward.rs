@@ -17,6 +17,9 @@ use crate::deadline::Deadline;
 /// The usual ports of the host and where they lead: the dashboard, without and with TLS.
 pub const USUAL: &[(u16, u16)] = &[(8080, 80), (4443, 443)];
 
+/// The ports of a machine that take UDP, too.
+const HTTP3_PORTS: [u16; 2] = [443, 8443];
+
 /// How many free ports are tried when the usual one is taken.
 const ATTEMPTS_MAX: usize = 8;
 
@@ -95,15 +98,22 @@ fn open_one(
     deadline: Deadline,
 ) -> anyhow::Result<Forward> {
     let mut host_port = usual;
-    for _ in 0..ATTEMPTS_MAX {
-        let line = format!("hostfwd_add {backend} tcp:127.0.0.1:{host_port}-:{guest_port}");
+    let mut maybe_add = |protocol: &str, host_port: u16| {
+        let line = format!("hostfwd_add {backend} {protocol}:127.0.0.1:{host_port}-:{guest_port}");
         let said = machine.qmp().execute(
             "human-monitor-command",
             json!({ "command-line": line }),
             deadline,
         )?;
         // The old monitor answers with text, and with none when all went well.
-        if said.as_str().is_some_and(|text| text.trim().is_empty()) {
+        anyhow::Ok(said.as_str().is_some_and(|text| text.trim().is_empty()))
+    };
+    for _ in 0..ATTEMPTS_MAX {
+        if maybe_add("tcp", host_port)? {
+            // Clients fall back to TCP if another program has the port of UDP.
+            if HTTP3_PORTS.contains(&guest_port) {
+                maybe_add("udp", host_port)?;
+            }
             return Ok(Forward {
                 host_port,
                 guest_port,

@@ -8,7 +8,7 @@ use crate::base::measurement::Visit;
 use crate::base::metric::Usage;
 use crate::base::subject::Subject;
 use crate::base::time::{Duration, Instant};
-use crate::limits::API_WORKERS_MAX;
+use crate::limits::{API_WORKERS_MAX, HTTP_CONNECTIONS_MAX};
 use crate::net::http::{ApiView, IDLE_TIME, RequestRecord, Server};
 use crate::net::network::Network;
 use crate::net::stream::ServicePorts;
@@ -32,6 +32,8 @@ pub const HTTPS_PORT: u16 = 443;
 /// Where `/metrics` is served and nothing else: a firewall can open it to monitoring alone.
 pub const METRICS_PORT: u16 = 9100;
 pub const PORTS: [u16; 2] = [HTTP_PORT, METRICS_PORT];
+/// What one HTTP/3 connection may ask at the same time; it leaves places for other clients.
+const HTTP3_REQUESTS: usize = HTTP_CONNECTIONS_MAX / 4;
 /// How often it is looked who the gateways are when no neighbour has said anything.
 const TRUST_PERIOD: Duration = Duration::from_millis(100);
 
@@ -71,7 +73,8 @@ impl Web {
         PORTS
             .into_iter()
             .try_for_each(|port| network.open_service(&mut self.ports, port, IDLE_TIME))?;
-        network.open_tls(HTTPS_PORT, TlsPort::Beside(HTTP_PORT, Alpn::Http1))
+        network.open_tls(HTTPS_PORT, TlsPort::Beside(HTTP_PORT, Alpn::Http1))?;
+        network.open_http3(HTTPS_PORT, HTTP_PORT, HTTP3_REQUESTS)
     }
 
     /// Looks anew who may look without a token.

@@ -110,7 +110,7 @@ impl Certificates {
     }
 
     fn is_due(&mut self, around: &mut Around) -> bool {
-        if !around.get::<Network>().tls.has_waiting_handshakes() || around.now() < self.check_at {
+        if !around.get::<Network>().has_waiting_handshakes() || around.now() < self.check_at {
             return false;
         }
         self.check_at = around.now() + CHECK_PERIOD;

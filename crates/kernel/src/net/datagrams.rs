@@ -30,9 +30,20 @@ impl Outlet<'_> {
         to: Endpoint,
         payload: &[u8],
     ) -> Result<(), SendError> {
+        self.send_udp_from(socket, None, to, payload)
+    }
+
+    /// The same from the address at which the socket was asked.
+    pub fn send_udp_from(
+        &mut self,
+        socket: UdpSocket,
+        source: Option<IpAddr>,
+        to: Endpoint,
+        payload: &[u8],
+    ) -> Result<(), SendError> {
         let local = self.stack.udp.local(socket);
         let (tenant, address, port) = local.ok_or(SendError::Unreachable)?;
-        let leg = self.leg(tenant, address, to.address, None);
+        let leg = self.leg(tenant, source.or(address), to.address, None);
         let leg = leg.ok_or(SendError::Unreachable)?;
         let content = Content {
             protocol: protocol::UDP,

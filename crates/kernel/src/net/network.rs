@@ -15,6 +15,7 @@ use super::interface::Medium;
 use super::outlet::Outlet;
 use super::ping::{PingId, PingRequest, PingView};
 use super::ports::Ports;
+use super::quic_sockets::QuicSockets;
 use super::services::ServiceHost;
 use super::stack::Stack;
 use super::tcp::Tcp;
@@ -55,6 +56,7 @@ pub struct Network {
     pub(super) fabric: Option<Box<Fabric>>,
     pub(super) tcp: Box<Tcp>,
     pub tls: Box<Tls>,
+    pub quic: Box<QuicSockets>,
     pub(super) dhcp: dhcp::Clients,
     services: Box<ServiceHost>,
     pub(super) dhcp_outputs: Box<dhcp::Outputs>,
@@ -84,6 +86,7 @@ impl Network {
             fabric: None,
             tcp: Box::new(Tcp::new(secret, setup.tcp_buffer_bytes)),
             tls: Box::new(Tls::new(setup.tcp_buffer_bytes)),
+            quic: Box::new(QuicSockets::new(setup.secret, setup.memory_bytes)),
             dhcp: dhcp::Clients::new(),
             services: Box::new(ServiceHost::new(setup.services)),
             dhcp_outputs: Box::new(dhcp::Outputs::new()),
@@ -207,6 +210,7 @@ impl Network {
         let own = [
             self.tcp.next_deadline(),
             self.tls.next_deadline(),
+            self.quic.http3.quic.next_deadline(),
             self.fabric_deadline(),
             self.dhcp.next_deadline(),
             stack.neighbours.next_deadline(),

@@ -3,6 +3,7 @@
 use super::address::Prefix;
 use super::datagram_sockets::{Datagrams, SocketId};
 use super::dhcp::Addresses;
+use super::http3::Http3Streams;
 use super::network::Network;
 use super::outlet::Outlet;
 use super::packet::{Endpoint, protocol};
@@ -66,6 +67,7 @@ impl Network {
     /// Nobody comes in there any more. Connections that were accepted stay.
     pub fn close_service(&mut self, services: &mut ServicePorts, port: u16) {
         services.unlisten(&mut self.tcp, port);
+        self.quic.http3.unlisten(port);
         let tls_port = self.tls.unlisten(&mut self.tcp, port);
         let firewall = &mut self.stack.firewall;
         for port in tls_port.into_iter().chain([port]) {
@@ -163,7 +165,8 @@ impl Network {
             ports: services,
             source_of: &mut source_of,
         };
-        let mut streams = TlsStreams::new(plain, &mut self.tls);
+        let below = TlsStreams::new(plain, &mut self.tls);
+        let mut streams = Http3Streams::new(&mut self.quic.http3, below, services.audience);
         work(&mut streams, &mut OutletDatagrams(&outlet));
     }
 

@@ -21,7 +21,13 @@ const BUFFER_BYTES_MOST: u64 = 32 << 20;
 
 pub const ENTRY: Entry = Entry {
     commands: super::commands::ROWS,
-    limits: &[super::fabric::OWN, super::stations::OWN, super::tls::OWN],
+    limits: &[
+        super::fabric::OWN,
+        super::stations::OWN,
+        super::tls::OWN,
+        super::quic::OWN,
+        super::http3::OWN,
+    ],
     ..Entry::of(|around| Box::new(Network::new(setup(around))))
 };
 
@@ -66,6 +72,7 @@ impl Subsystem for Network {
         let now = around.now();
         self.tls.spare_bytes = around.spare_bytes();
         Network::step(self, now, &mut around.machine, &mut around.handlers);
+        self.step_quic(around);
         self.step_fabric(around);
         if let Some(conflict) = self.take_conflict() {
             around.note(Level::Warn, "net", format_args!("{conflict}"));
@@ -75,6 +82,7 @@ impl Subsystem for Network {
     fn send(&mut self, around: &mut Around) {
         let now = around.now();
         self.tls.start_jobs(&mut self.tcp, around);
+        self.send_quic(around);
         self.transmit(now, &mut around.machine, &mut around.handlers);
     }
 
@@ -95,12 +103,15 @@ impl Subsystem for Network {
     fn visit_usages(&self, _: &Around, visit: &mut dyn FnMut(&Usage)) {
         Network::visit_usages(self, visit);
         self.tls.visit_usages(visit);
+        self.quic.http3.quic.visit_usages(visit);
         self.visit_fabric_usages(visit);
     }
 
     fn visit_measurements(&self, _: &Around, visit: &mut Visit<'_>) {
         Network::visit_measurements(self, visit);
         self.tls.counters.visit(&[], visit);
+        self.quic.http3.counters.visit(&[], visit);
+        self.quic.http3.quic.shared.counters.visit(&[], visit);
         if let Some(fabric) = &self.fabric {
             fabric.visit_measurements(visit);
         }

@@ -4,7 +4,7 @@ mod exchange;
 mod hash;
 pub mod random;
 pub mod sign;
-mod suites;
+pub mod suites;
 mod verify;
 
 use alloc::boxed::Box;

@@ -21,7 +21,7 @@ const GCM_RECORDS_MAX: u64 = 1 << 24;
 
 macro_rules! suite {
     ($name:ident, $cipher:ty, $hash:ident, $records_max:expr) => {
-        SupportedCipherSuite::Tls13(&Tls13CipherSuite {
+        Tls13CipherSuite {
             common: CipherSuiteCommon {
                 suite: CipherSuite::$name,
                 hash_provider: &$hash,
@@ -30,20 +30,26 @@ macro_rules! suite {
             hkdf_provider: &HkdfUsingHmac(&$hash),
             aead_alg: &Algorithm::<$cipher>(PhantomData),
             quic: None,
-        })
+        }
     };
 }
 
+pub static CHACHA20: Tls13CipherSuite = suite!(
+    TLS13_CHACHA20_POLY1305_SHA256,
+    ChaCha20Poly1305,
+    SHA256,
+    u64::MAX
+);
+pub static AES_128: Tls13CipherSuite =
+    suite!(TLS13_AES_128_GCM_SHA256, Aes128Gcm, SHA256, GCM_RECORDS_MAX);
+static AES_256: Tls13CipherSuite =
+    suite!(TLS13_AES_256_GCM_SHA384, Aes256Gcm, SHA384, GCM_RECORDS_MAX);
+
 /// ChaCha20 comes first: the kernel uses no vector registers, and so no AES instructions.
 pub static ALL: [SupportedCipherSuite; 3] = [
-    suite!(
-        TLS13_CHACHA20_POLY1305_SHA256,
-        ChaCha20Poly1305,
-        SHA256,
-        u64::MAX
-    ),
-    suite!(TLS13_AES_128_GCM_SHA256, Aes128Gcm, SHA256, GCM_RECORDS_MAX),
-    suite!(TLS13_AES_256_GCM_SHA384, Aes256Gcm, SHA384, GCM_RECORDS_MAX),
+    SupportedCipherSuite::Tls13(&CHACHA20),
+    SupportedCipherSuite::Tls13(&AES_128),
+    SupportedCipherSuite::Tls13(&AES_256),
 ];
 
 trait Cipher: AeadInOut<NonceSize = U12, TagSize = U16> + KeyInit + Send + Sync + 'static {}

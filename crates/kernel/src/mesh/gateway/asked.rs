@@ -6,6 +6,7 @@ use super::mirror::RequestCopy;
 use super::registry::Registry;
 use crate::base::time::Instant;
 use crate::mesh::backend::Number;
+use crate::net::http::AltSvc;
 use crate::net::http::BadChunk;
 use crate::net::stream::{StreamId, Streams};
 use alloc::vec::Vec;
@@ -23,6 +24,7 @@ pub struct Asked {
     pub keeps_alive: bool,
     pub is_version_1_1: bool,
     pub upgrades: bool,
+    pub alt_svc: Option<AltSvc>,
     /// Stands for the client, or for what it shall be known by.
     pub key: u64,
     pub since: Instant,
@@ -44,6 +46,7 @@ impl Asked {
             keeps_alive: of.keeps_alive,
             is_version_1_1: of.is_version_1_1,
             upgrades: of.upgrades,
+            alt_svc: None,
             key,
             since: now,
             tried: Vec::new(),

@@ -13,6 +13,7 @@ use crate::base::time::{Duration, Instant};
 use crate::mesh::backend::Number;
 use crate::mesh::pipe::Pipe;
 use crate::mesh::sessions::{self, Next};
+use crate::net::http::AltSvc;
 use crate::net::http::Status;
 use crate::net::http2::UNPROCESSED;
 use crate::net::stream::{ConnectError, StreamId, StreamState, Streams};
@@ -163,6 +164,10 @@ impl Session {
 
     fn read(&mut self, around: &mut Around<'_>, streams: &mut dyn Streams) -> Option<Next> {
         let is_encrypted = !streams.has_protection(self.client, &Protection::None);
+        let has_http3 = is_encrypted
+            && streams
+                .local(self.client)
+                .is_some_and(|it| it.port == super::MESH_TLS_PORT);
         let (now, peer, registry) = (around.now, self.peer, &mut *around.registry);
         let read = read_head(&mut self.heard, self.client, streams, |bytes| {
             let Some(mut request) = Request::parse(bytes)? else {
@@ -171,7 +176,13 @@ impl Session {
             if is_encrypted {
                 request.mark_as_https();
             }
-            let asked = registry.ask(now, &request, peer)?;
+            let mut asked = registry.ask(now, &request, peer)?;
+            if has_http3 {
+                let host = request
+                    .header("host")
+                    .and_then(|it| str::from_utf8(it).ok());
+                asked.alt_svc = host.map(AltSvc::of);
+            }
             Ok(Some((request.length, asked)))
         });
         let deadline = self.moved + HEAD_WITHIN;
@@ -315,7 +326,10 @@ impl Session {
                 100..200 => "",
                 _ => asked.connection(&answer.body),
             };
-            answer.write(connection, out);
+            match asked.alt_svc {
+                Some(it) => answer.write(&[connection, &it.line()].concat(), out),
+                None => answer.write(connection, out),
+            }
             let found = Answer {
                 status: answer.status,
                 body: answer.body.clone(),

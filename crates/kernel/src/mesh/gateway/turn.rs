@@ -11,6 +11,7 @@ use crate::cluster::store::state::SERVICES;
 use crate::mesh::group::Group;
 use crate::mesh::overview::Groups;
 use crate::net::directory::Listings;
+use crate::net::http2::HTTP2_STREAMS_MAX;
 use crate::net::network::Network;
 use crate::net::tls::{Alpn, TlsPort};
 use crate::subsystem::{Around, Entry, Subsystem};
@@ -71,6 +72,8 @@ impl Gateway {
         let plain = network.open_service(&mut self.ports, MESH_PORT, IDLE_TIME);
         let opened = plain.map_err(|why| (MESH_PORT, why)).and_then(|()| {
             let tls = network.open_tls(MESH_TLS_PORT, TlsPort::Beside(MESH_PORT, Alpn::Http));
+            let tls =
+                tls.and_then(|()| network.open_http3(MESH_TLS_PORT, MESH_PORT, HTTP2_STREAMS_MAX));
             tls.map_err(|why| (MESH_TLS_PORT, why))
         });
         if let Err((port, why)) = opened {

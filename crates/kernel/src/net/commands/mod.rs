@@ -3,6 +3,7 @@
 pub mod dhcp;
 pub mod firewall;
 pub mod interfaces;
+pub mod quic;
 pub mod services;
 pub mod sockets;
 
@@ -14,6 +15,7 @@ pub const ROWS: &[Rows] = &[
     firewall::ROWS,
     services::ROWS,
     sockets::ROWS,
+    quic::ROWS,
     super::fabric::commands::network::ROWS,
     super::fabric::commands::netio::ROWS,
 ];

@@ -3,6 +3,7 @@
 //! Both are machines: they are stepped with the time and with `Streams`, never wait, and
 //! take from a stream only what they have room for, so that TCP slows the other side down.
 
+mod alt_svc;
 mod chunked;
 mod client;
 mod connection;
@@ -19,6 +20,7 @@ mod tests;
 mod view;
 pub mod websocket;
 
+pub use alt_svc::AltSvc;
 pub use chunked::{BadChunk, Chunked};
 pub use client::{Fetch, FetchAround, FetchError, Fetched, Host, Posted, Url};
 pub use connection::IDLE_TIME;

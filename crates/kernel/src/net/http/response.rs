@@ -1,5 +1,6 @@
 //! Response headers, and responses with a static body.
 
+use super::AltSvc;
 use super::head::Problem;
 use super::status::Status;
 use crate::base::fixed::Vec;
@@ -91,7 +92,7 @@ pub enum ConnectionLine {
 pub type HeaderBytes = Vec<u8, HTTP_ANSWER_HEADER_MAX>;
 
 impl Header<'_> {
-    pub fn write(&self, out: &mut HeaderBytes) {
+    pub fn write(&self, alt_svc: Option<AltSvc>, out: &mut HeaderBytes) {
         out.clear();
         add(out, self.status.line());
         if !self.content_type.is_empty() {
@@ -114,6 +115,9 @@ impl Header<'_> {
         }
         add(out, self.date);
         add(out, self.headers);
+        if let Some(alt_svc) = alt_svc {
+            add(out, &alt_svc.line());
+        }
         if let Some(trace) = self.trace {
             add(out, "traceparent: ");
             add(out, &trace.header());

@@ -19,6 +19,7 @@ use crate::base::wall_clock::WallClock;
 use crate::limits::{HTTP_CONNECTIONS_MAX, HTTP_REQUESTS_SHOWN};
 use crate::net::fairness::{Client, greediest};
 use crate::net::stream::{StreamId, Streams};
+use crate::net::tls::Protection;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
@@ -177,6 +178,7 @@ impl Server {
             };
             let room = streams.write_space(stream);
             connection.begin(now, (stream, room), (remote.address, port));
+            connection.is_encrypted = !streams.has_protection(stream, &Protection::None);
             self.connections.push(connection);
             self.counters.accepted += 1;
             self.high_water = self.high_water.max(self.connections.len());
@@ -289,7 +291,7 @@ impl Server {
             trace: None,
             connection: ConnectionLine::Close,
         }
-        .write(&mut header);
+        .write(None, &mut header);
         streams.write(stream, &header);
         for piece in response.body {
             streams.write(stream, piece);

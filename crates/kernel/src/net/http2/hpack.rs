@@ -82,12 +82,19 @@ static STATIC_TABLE: [(&str, &str); 61] = [
 
 /// The fields of a header block.
 pub struct Fields {
-    bytes: Vec<u8>,
+    pub bytes: Vec<u8>,
     /// Where each name starts, where its value starts, and where that ends.
-    bounds: Vec<[usize; 3]>,
+    pub bounds: Vec<[usize; 3]>,
 }
 
 impl Fields {
+    pub fn new() -> Self {
+        Self {
+            bytes: Vec::with_capacity(256),
+            bounds: Vec::with_capacity(16),
+        }
+    }
+
     pub fn iter(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
         let bounds = self.bounds.iter();
         bounds.map(|&[name, value, end]| (&self.bytes[name..value], &self.bytes[value..end]))
@@ -119,10 +126,7 @@ impl Decoder {
     }
 
     pub fn decode(&mut self, mut block: &[u8]) -> Result<Fields, Reason> {
-        let mut fields = Fields {
-            bytes: Vec::with_capacity(256),
-            bounds: Vec::with_capacity(16),
-        };
+        let mut fields = Fields::new();
         while !block.is_empty() {
             self.decode_one(&mut block, &mut fields)
                 .ok_or(Reason::Compression)?;
@@ -146,13 +150,13 @@ impl Decoder {
         let (index, bytes) = (read_integer(block, prefix)?, &mut fields.bytes);
         let name = bytes.len();
         match index {
-            0 if !is_indexed => read_string(block, bytes)?,
+            0 if !is_indexed => read_string(block, 0x7f, bytes)?,
             _ => bytes.extend_from_slice(self.entry(index)?.0),
         }
         let value = bytes.len();
         match is_indexed {
             true => bytes.extend_from_slice(self.entry(index)?.1),
-            false => read_string(block, bytes)?,
+            false => read_string(block, 0x7f, bytes)?,
         }
         fields.bounds.push([name, value, bytes.len()]);
         if is_kept {
@@ -182,7 +186,7 @@ impl Decoder {
 }
 
 /// `prefix` is the mask of its bits in the first byte (5.1).
-fn read_integer(block: &mut &[u8], prefix: u8) -> Option<usize> {
+pub fn read_integer(block: &mut &[u8], prefix: u8) -> Option<usize> {
     let mut value = usize::from(block.split_off_first()? & prefix);
     if value < usize::from(prefix) {
         return Some(value);
@@ -197,9 +201,10 @@ fn read_integer(block: &mut &[u8], prefix: u8) -> Option<usize> {
     None
 }
 
-fn read_string(block: &mut &[u8], out: &mut Vec<u8>) -> Option<()> {
-    let is_huffman = block.first()? & 0x80 != 0;
-    let length = read_integer(block, 0x7f)?;
+/// The bit above `prefix` says whether it has the Huffman code.
+pub fn read_string(block: &mut &[u8], prefix: u8, out: &mut Vec<u8>) -> Option<()> {
+    let is_huffman = block.first()? & (prefix + 1) != 0;
+    let length = read_integer(block, prefix)?;
     let bytes = block.split_off(..length)?;
     match is_huffman {
         true => huffman::decode(bytes, out)?,
@@ -226,7 +231,7 @@ pub fn encode(name: &str, value: &[u8], out: &mut Vec<u8>) {
     out.extend_from_slice(value);
 }
 
-fn write_integer(value: usize, prefix: u8, out: &mut Vec<u8>) {
+pub fn write_integer(value: usize, prefix: u8, out: &mut Vec<u8>) {
     let Some(mut rest) = value.checked_sub(usize::from(prefix)) else {
         return out.push(value as u8);
     };

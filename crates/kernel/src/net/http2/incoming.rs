@@ -68,6 +68,12 @@ impl Incoming {
         self.data.len()
     }
 
+    pub fn capacity(&self) -> usize {
+        self.text.capacity()
+            + self.data.capacity()
+            + self.trailers.as_ref().map_or(0, Vec::capacity)
+    }
+
     /// What an ended message did not need of its window. One with a length may not have reserved a whole window.
     pub fn spare(&self, window_size: usize) -> usize {
         match self.missing {

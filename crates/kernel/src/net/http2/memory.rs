@@ -1,4 +1,4 @@
-//! The memory of all HTTP/2 connections, and how much of it one peer may have.
+//! The memory of all HTTP/2 or all QUIC connections, and how much of it one peer may have.
 //!
 //! A receive window counts from the moment it is offered, so data that a peer may send always has room.
 //! Invariant: `used` is the sum of all accounts, and at most `limit`.
@@ -79,8 +79,8 @@ impl Memory {
         }
     }
 
-    pub const fn usage(&self) -> Usage {
-        Usage::of("HTTP2_MEMORY_BYTES_MAX", self.limit)
+    pub const fn usage(&self, name: &'static str) -> Usage {
+        Usage::of(name, self.limit)
             .used(self.used as u64)
             .high_water(self.high_water as u64)
     }

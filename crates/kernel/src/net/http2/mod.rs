@@ -6,12 +6,12 @@
 
 mod connection;
 mod frame;
-mod head;
-mod hpack;
+pub(super) mod head;
+pub(super) mod hpack;
 mod huffman;
-mod incoming;
-mod memory;
-mod outgoing;
+pub(super) mod incoming;
+pub(super) mod memory;
+pub(super) mod outgoing;
 mod receive;
 mod send;
 mod streams;
@@ -142,7 +142,7 @@ impl Http2 {
     }
 
     pub fn usage(&self) -> Usage {
-        let usage = self.shared.memory.usage();
+        let usage = self.shared.memory.usage("HTTP2_MEMORY_BYTES_MAX");
         usage.refused(self.shared.counters.out_of_memory)
     }
 

@@ -3,7 +3,6 @@
 //! Only an incomplete head or incomplete trailers are buffered. Data that may not be sent yet stays with the writer.
 
 use super::head::{OF_CONNECTION, RequestTraits, number};
-use super::hpack::encode;
 use crate::limits::{HTTP_HEADER_BYTES_MAX, HTTP_HEADERS_MAX};
 use crate::net::http::Chunked;
 use alloc::vec::Vec;
@@ -15,6 +14,9 @@ const HEAD_BYTES_MAX: usize = HTTP_HEADER_BYTES_MAX + 1024;
 
 // A block is at most a few bytes a field longer than its text, so it never needs CONTINUATION.
 const _: () = assert!(HEAD_BYTES_MAX + 8 * HEADERS_MAX < super::frame::PAYLOAD_BYTES_MAX);
+
+/// Appends a field to a block, as HPACK or QPACK has it.
+pub type Encode = fn(&str, &[u8], &mut Vec<u8>);
 
 pub enum Outgoing {
     /// With what has been written of the head.
@@ -52,6 +54,7 @@ impl Outgoing {
         &mut self,
         bytes: &'a [u8],
         request: &mut RequestTraits,
+        encode: Encode,
     ) -> Option<(usize, Piece<'a>)> {
         let is_request = matches!(self, Self::Request(_));
         match self {
@@ -61,8 +64,8 @@ impl Outgoing {
                 head.extend_from_slice(&bytes[..count]);
                 let mut block = Vec::with_capacity(head.len());
                 let parsed = match is_request {
-                    true => encode_request(head, request, &mut block)?,
-                    false => encode_response(head, *request, &mut block)?,
+                    true => encode_request(head, request, encode, &mut block)?,
+                    false => encode_response(head, *request, encode, &mut block)?,
                 };
                 let Status::Complete((length, body)) = parsed else {
                     return (count > 0).then_some((count, Piece::Nothing));
@@ -91,7 +94,7 @@ impl Outgoing {
                 if !chunks.is_done() {
                     return Some((1, Piece::Nothing));
                 }
-                let piece = encode_trailers(trailers)?;
+                let piece = encode_trailers(trailers, encode)?;
                 *self = Self::Ended;
                 Some((1, piece))
             }
@@ -111,7 +114,12 @@ impl Outgoing {
 /// The length of a complete head, and what follows it.
 type Parsed = Status<(usize, Outgoing)>;
 
-fn encode_request(head: &[u8], traits: &mut RequestTraits, block: &mut Vec<u8>) -> Option<Parsed> {
+fn encode_request(
+    head: &[u8],
+    traits: &mut RequestTraits,
+    encode: Encode,
+    block: &mut Vec<u8>,
+) -> Option<Parsed> {
     let mut room = [EMPTY_HEADER; HEADERS_MAX];
     let mut request = httparse::Request::new(&mut room);
     let Status::Complete(length) = request.parse(head).ok()? else {
@@ -129,11 +137,16 @@ fn encode_request(head: &[u8], traits: &mut RequestTraits, block: &mut Vec<u8>) 
     }
     // gRPC servers refuse requests without it.
     encode("te", b"trailers", block);
-    let body = encode_headers(request.headers, block);
+    let body = encode_headers(request.headers, encode, block);
     Some(Status::Complete((length, body.unwrap_or(Outgoing::Ended))))
 }
 
-fn encode_response(head: &[u8], request: RequestTraits, block: &mut Vec<u8>) -> Option<Parsed> {
+fn encode_response(
+    head: &[u8],
+    request: RequestTraits,
+    encode: Encode,
+    block: &mut Vec<u8>,
+) -> Option<Parsed> {
     let mut room = [EMPTY_HEADER; HEADERS_MAX];
     let mut response = httparse::Response::new(&mut room);
     let Status::Complete(length) = response.parse(head).ok()? else {
@@ -142,7 +155,7 @@ fn encode_response(head: &[u8], request: RequestTraits, block: &mut Vec<u8>) -> 
     let status = response.code?;
     let digits = [100, 10, 1].map(|unit| b'0' + (status / unit % 10) as u8);
     encode(":status", &digits, block);
-    let body = encode_headers(response.headers, block);
+    let body = encode_headers(response.headers, encode, block);
     let next = match status {
         ..100 | 101 => return None,
         100..200 => Outgoing::Response(Vec::new()),
@@ -153,13 +166,13 @@ fn encode_response(head: &[u8], request: RequestTraits, block: &mut Vec<u8>) -> 
     Some(Status::Complete((length, next)))
 }
 
-fn encode_trailers(text: &[u8]) -> Option<Piece<'static>> {
+fn encode_trailers(text: &[u8], encode: Encode) -> Option<Piece<'static>> {
     let mut room = [EMPTY_HEADER; HEADERS_MAX];
     let Status::Complete((_, headers)) = httparse::parse_headers(text, &mut room).ok()? else {
         return None;
     };
     let mut block = Vec::new();
-    match encode_headers(headers, &mut block) {
+    match encode_headers(headers, encode, &mut block) {
         Some(_) => None,
         None if block.is_empty() => Some(Piece::Data(&[])),
         None => Some(Piece::Block(block)),
@@ -167,7 +180,7 @@ fn encode_trailers(text: &[u8]) -> Option<Piece<'static>> {
 }
 
 /// Returns the body that they announce.
-fn encode_headers(headers: &[Header<'_>], block: &mut Vec<u8>) -> Option<Outgoing> {
+fn encode_headers(headers: &[Header<'_>], encode: Encode, block: &mut Vec<u8>) -> Option<Outgoing> {
     let mut body = None;
     for header in headers {
         let is = |name: &str| header.name.eq_ignore_ascii_case(name);

@@ -3,7 +3,7 @@
 use super::Shared;
 use super::connection::{Connection, Stream};
 use super::frame::{self, Reason, emit};
-use super::hpack::NO_TABLE;
+use super::hpack::{NO_TABLE, encode};
 use super::outgoing::{Outgoing, Piece};
 use crate::net::stream::{StreamState, Streams};
 use alloc::vec::Vec;
@@ -68,7 +68,10 @@ impl Connection {
                 (stream.is_blocked, self.has_blocked) = (true, true);
                 break;
             }
-            let Some((count, piece)) = stream.outgoing.next(&rest[..most], &mut stream.request)
+            let Some((count, piece)) =
+                stream
+                    .outgoing
+                    .next(&rest[..most], &mut stream.request, encode)
             else {
                 Reason::Malformed.count(&mut shared.counters);
                 self.abort(key, shared);

@@ -46,6 +46,7 @@ mod timers;
 mod types;
 mod view;
 
+pub(super) use cubic::Cubic;
 pub use round_trip::RoundTrip;
 pub use saved::{SavedConnection, SavedPort};
 pub use types::{

@@ -225,9 +225,12 @@ impl Fetch {
         self.progress = around.now;
         let port = self.facts.url.port;
         let (server, protection) = (Endpoint { address, port }, self.facts.url.protection());
-        let stream = around
-            .streams
-            .connect_with(server, &protection, Alpn::Http1);
+        let alpn = if self.facts.url.is_http3 {
+            Alpn::Http3
+        } else {
+            Alpn::Http1
+        };
+        let stream = around.streams.connect_with(server, &protection, alpn);
         self.phase = Phase::Connecting(stream.map_err(|error| match error {
             ConnectError::Full => FetchError::ConnectionsFull,
             ConnectError::Unreachable => FetchError::NotConnected(NO_ROUTE),

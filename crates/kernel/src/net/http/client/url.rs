@@ -17,6 +17,8 @@ pub enum Host {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Url {
     pub is_https: bool,
+    /// The scheme was `h3`: HTTPS over QUIC.
+    pub is_http3: bool,
     pub host: Host,
     pub port: u16,
     /// With the query; begins with a slash.
@@ -35,6 +37,7 @@ impl Url {
         let (is_https, rest) = match text.split_once("://") {
             Some((scheme, rest)) if scheme.eq_ignore_ascii_case("http") => (false, rest),
             Some((scheme, rest)) if scheme.eq_ignore_ascii_case("https") => (true, rest),
+            Some((scheme, rest)) if scheme.eq_ignore_ascii_case("h3") => (true, rest),
             Some(_) => return Err("unsupported scheme; use http:// or https://"),
             None => (false, text),
         };
@@ -52,6 +55,9 @@ impl Url {
         whole.push_str(path);
         Ok(Self {
             is_https,
+            is_http3: text
+                .get(..5)
+                .is_some_and(|it| it.eq_ignore_ascii_case("h3://")),
             host: parse_host(host).ok_or("the host is neither a name nor an address")?,
             port,
             path: whole.into(),
@@ -76,7 +82,11 @@ impl Url {
     }
 
     const fn scheme(&self) -> &'static str {
-        if self.is_https { "https" } else { "http" }
+        match (self.is_https, self.is_http3) {
+            (_, true) => "h3",
+            (true, _) => "https",
+            (false, _) => "http",
+        }
     }
 
     /// Where an answer sends its receiver (RFC 9110, 10.2.2).

@@ -262,7 +262,8 @@ impl Connection {
     fn write_header(&mut self, header: &Header) {
         self.exchange.status = header.status;
         self.exchange.sent_bytes = 0;
-        header.write(&mut self.header);
+        let alt_svc = self.exchange.alt_svc.filter(|_| self.is_encrypted);
+        header.write(alt_svc, &mut self.header);
         self.header_sent = 0;
     }
 

@@ -6,6 +6,7 @@
 mod answer;
 mod receive;
 
+use super::AltSvc;
 use super::chunked::Chunked;
 use super::request::{Framing, Method};
 use super::response::{Body, Delimiting, HeaderBytes};
@@ -80,6 +81,7 @@ struct Exchange {
     path: Text<HTTP_PATH_SHOWN>,
     keeps_alive: bool,
     is_version_1_1: bool,
+    alt_svc: Option<AltSvc>,
     status: Status,
     sent_bytes: u64,
     /// From its head to the end of its answer.
@@ -97,6 +99,7 @@ pub struct Connection {
     /// Which of our ports it came to.
     port: u16,
     client: Client,
+    pub is_encrypted: bool,
     /// Bytes that the stream took when the connection began.
     room: usize,
     phase: Phase,
@@ -148,6 +151,7 @@ impl Connection {
             stream: StreamId::NOTHING,
             peer: IpAddr::V4(Ipv4Addr::UNSPECIFIED),
             port: 0,
+            is_encrypted: false,
             client: Client::of(IpAddr::V4(Ipv4Addr::UNSPECIFIED)),
             room: 0,
             phase: Phase::Lingering,
@@ -381,6 +385,7 @@ impl Exchange {
             path: Text::new(),
             keeps_alive: false,
             is_version_1_1: true,
+            alt_svc: None,
             status: Status::BAD_REQUEST,
             sent_bytes: 0,
             span: None,

@@ -5,6 +5,7 @@ use crate::base::span::{Context, Spans};
 use crate::base::time::Instant;
 use crate::base::token::redacted;
 use crate::limits::{HTTP_BODY_BYTES_MAX, HTTP_HEADER_BYTES_MAX};
+use crate::net::http::AltSvc;
 use crate::net::http::chunked::Chunked;
 use crate::net::http::head::{self, Problem};
 use crate::net::http::request::{Framing, Method, Request, RequestHead};
@@ -305,6 +306,7 @@ impl Exchange {
         self.path = redacted(head.path);
         self.keeps_alive = head.keeps_alive;
         self.is_version_1_1 = head.is_version_1_1;
+        self.alt_svc = head.host.map(AltSvc::of);
         self.sent_bytes = 0;
         self.expects_continue = head.expects_continue;
         self.file_left = match (head.method, head.framing) {

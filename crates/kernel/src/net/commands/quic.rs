@@ -1,0 +1,32 @@
+//! `net quic`: ports, connections and counters of QUIC and HTTP/3.
+
+use crate::base::report::Report;
+use crate::net::network::Network;
+use crate::subsystem::*;
+use alloc::format;
+use alloc::string::ToString;
+use alloc::vec::Vec;
+
+pub const ROWS: Rows = &[more(
+    "net",
+    actions! {
+        "quic" [] "show the ports and counters of QUIC and HTTP/3", LOOK, look(show);
+    },
+)];
+
+fn show(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
+    let http3 = &around.get::<Network>().quic.http3;
+    let (quic, shared) = (&http3.quic, &http3.quic.shared);
+    let ports: Vec<_> = quic.listeners.keys().map(|port| port.to_string()).collect();
+    let failure = shared
+        .last_failure
+        .map(|(peer, why)| format!("{peer}: {why}"));
+    report
+        .fields("quic")
+        .text("ports", &ports.join(" "))
+        .value("connections", quic.connections().count())
+        .counters(&shared.counters)
+        .text("last_failure", failure.as_deref().unwrap_or("none"));
+    report.fields("http3").counters(&http3.counters);
+    Ok(())
+}

@@ -1,0 +1,187 @@
+//! The bytes of a stream on their way in and out, in any order.
+
+use alloc::collections::VecDeque;
+use alloc::vec::Vec;
+use core::ops::Range;
+
+/// Gaps in what has arrived or was acknowledged. A peer that makes more has to fill some first.
+const GAPS_MAX: usize = 128;
+
+/// A set of numbers. Invariant: the ranges are in order, not empty, and do not touch.
+#[derive(Default, Debug)]
+pub struct Ranges(pub Vec<Range<u64>>);
+
+impl Ranges {
+    pub fn insert(&mut self, new: Range<u64>) {
+        if new.is_empty() {
+            return;
+        }
+        let first = self.0.partition_point(|it| it.end < new.start);
+        let end = self.0.partition_point(|it| it.start <= new.end);
+        let joined = self.0[first..end]
+            .iter()
+            .fold(new, |all, it| all.start.min(it.start)..all.end.max(it.end));
+        self.0.splice(first..end, [joined]);
+    }
+
+    pub fn remove(&mut self, gone: Range<u64>) {
+        let first = self.0.partition_point(|it| it.end <= gone.start);
+        let end = self.0.partition_point(|it| it.start < gone.end);
+        if first < end && !gone.is_empty() {
+            let left = [
+                self.0[first].start..gone.start,
+                gone.end..self.0[end - 1].end,
+            ];
+            self.0
+                .splice(first..end, left.into_iter().filter(|it| !it.is_empty()));
+        }
+    }
+
+    pub fn contains(&self, number: u64) -> bool {
+        self.0.iter().rev().any(|it| it.contains(&number))
+    }
+
+    /// The first number that is missing.
+    fn whole(&self) -> u64 {
+        self.0
+            .first()
+            .filter(|it| it.start == 0)
+            .map_or(0, |it| it.end)
+    }
+
+    /// The number behind the largest one.
+    pub fn end(&self) -> u64 {
+        self.0.last().map_or(0, |it| it.end)
+    }
+}
+
+#[derive(Default)]
+pub struct Inbox {
+    /// From `read` on, with zeros in the gaps.
+    data: VecDeque<u8>,
+    pub read: u64,
+    arrived: Ranges,
+}
+
+impl Inbox {
+    /// Says whether it took the bytes. The caller has checked them against its window.
+    pub fn maybe_add(&mut self, offset: u64, bytes: &[u8]) -> bool {
+        let (whole, end) = (self.arrived.whole(), offset + bytes.len() as u64);
+        if end <= whole || bytes.is_empty() {
+            return true;
+        }
+        if offset > whole && self.arrived.0.len() >= GAPS_MAX {
+            return false;
+        }
+        let (from, to) = (
+            (offset.max(whole) - self.read) as usize,
+            (end - self.read) as usize,
+        );
+        if to > self.data.len() {
+            // Windows are powers of two, so the buffer does not outgrow what was reserved.
+            self.data
+                .reserve_exact(to.next_power_of_two() - self.data.len());
+            self.data.resize(to, 0);
+        }
+        let new = &bytes[bytes.len() - (to - from)..];
+        let (front, back) = self.data.as_mut_slices();
+        let (in_front, in_back) = split(from..to, front.len());
+        let (first, second) = new.split_at(in_front.len());
+        front[in_front].copy_from_slice(first);
+        back[in_back].copy_from_slice(second);
+        self.arrived.insert(offset..end);
+        true
+    }
+
+    /// The oldest bytes that lie in one run.
+    pub fn readable(&self) -> &[u8] {
+        let run = self.data.as_slices().0;
+        &run[..run.len().min((self.arrived.whole() - self.read) as usize)]
+    }
+
+    pub fn consume(&mut self, count: usize) {
+        self.data.drain(..count);
+        self.read += count as u64;
+    }
+
+    /// Frees the buffer. Nothing new may be added afterwards.
+    pub fn discard(&mut self) {
+        self.data = VecDeque::new();
+    }
+}
+
+#[derive(Default)]
+pub struct Outbox {
+    /// From the first byte that is not acknowledged on.
+    data: VecDeque<u8>,
+    /// The first byte that was never sent.
+    pub sent: u64,
+    acknowledged: Ranges,
+    lost: Ranges,
+}
+
+impl Outbox {
+    pub fn write(&mut self, bytes: &[u8]) {
+        let capacity = (self.data.len() + bytes.len()).next_power_of_two();
+        self.data.reserve_exact(capacity - self.data.len());
+        self.data.extend(bytes);
+    }
+
+    pub fn unconfirmed(&self) -> usize {
+        self.data.len()
+    }
+
+    /// All bytes that were ever written.
+    pub fn written(&self) -> u64 {
+        self.acknowledged.whole() + self.data.len() as u64
+    }
+
+    /// What to send next: lost bytes, or else new ones below `limit`. It may be empty.
+    pub fn take(&mut self, most: usize, limit: u64) -> Range<u64> {
+        let next = match self.lost.0.first() {
+            Some(lost) => lost.clone(),
+            None if self.acknowledged.0.len() >= GAPS_MAX => self.sent..self.sent,
+            None => self.sent..self.written().min(limit).max(self.sent),
+        };
+        let next = next.start..next.end.min(next.start + most as u64);
+        self.lost.remove(next.clone());
+        self.sent = self.sent.max(next.end);
+        next
+    }
+
+    /// Appends what `take` has named.
+    pub fn copy(&self, range: &Range<u64>, out: &mut Vec<u8>) {
+        let (start, (front, back)) = (self.acknowledged.whole(), self.data.as_slices());
+        let range = (range.start - start) as usize..(range.end - start) as usize;
+        let (in_front, in_back) = split(range, front.len());
+        out.extend_from_slice(&front[in_front]);
+        out.extend_from_slice(&back[in_back]);
+    }
+
+    pub fn on_acknowledged(&mut self, range: Range<u64>) {
+        let before = self.acknowledged.whole();
+        self.acknowledged.insert(range.clone());
+        self.lost.remove(range);
+        self.data
+            .drain(..(self.acknowledged.whole() - before) as usize);
+    }
+
+    /// Another packet may have brought some of these bytes.
+    pub fn on_lost(&mut self, range: Range<u64>) {
+        self.lost.insert(range.clone());
+        for known in self
+            .acknowledged
+            .0
+            .iter()
+            .filter(|it| it.end > range.start && it.start < range.end)
+        {
+            self.lost.remove(known.clone());
+        }
+    }
+}
+
+/// The parts of a range before and behind a seam, each counted from its own start.
+fn split(range: Range<usize>, seam: usize) -> (Range<usize>, Range<usize>) {
+    let behind = range.start.saturating_sub(seam)..range.end.saturating_sub(seam);
+    (range.start.min(seam)..range.end.min(seam), behind)
+}

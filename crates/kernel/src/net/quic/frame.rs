@@ -1,0 +1,256 @@
+//! Frames (RFC 9000, 19), and the errors that end a connection (20).
+
+use super::wire::{ConnectionId, NUMBER_MAX, array, counted, number, short};
+use core::ops::Range;
+
+pub const PING: u64 = 0x01;
+pub const ACK: u64 = 0x02;
+const ACK_WITH_COUNTS: u64 = 0x03;
+pub const RESET_STREAM: u64 = 0x04;
+pub const STOP_SENDING: u64 = 0x05;
+pub const CRYPTO: u64 = 0x06;
+const NEW_TOKEN: u64 = 0x07;
+/// With offset and length; the lowest bit says that the stream ends.
+pub const STREAM: u64 = 0x0e;
+const MAX_DATA: u64 = 0x10;
+pub const MAX_STREAM_DATA: u64 = 0x11;
+/// The next type is for streams with one direction.
+pub const MAX_STREAMS: u64 = 0x12;
+const DATA_BLOCKED: u64 = 0x14;
+const STREAM_DATA_BLOCKED: u64 = 0x15;
+const NEW_CONNECTION_ID: u64 = 0x18;
+pub const RETIRE_CONNECTION_ID: u64 = 0x19;
+pub const PATH_CHALLENGE: u64 = 0x1a;
+pub const PATH_RESPONSE: u64 = 0x1b;
+pub const CLOSE: u64 = 0x1c;
+pub const APPLICATION_CLOSE: u64 = 0x1d;
+pub const HANDSHAKE_DONE: u64 = 0x1e;
+
+pub const STREAMS_MAX: u64 = 1 << 60;
+
+/// An error code for the peer, and a sentence for people.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Fault(pub u64, pub &'static str);
+
+impl Fault {
+    pub const UNUSED: Self = Self(0, "connection closed");
+    pub const INTERNAL: u64 = 1;
+    pub const FLOW_CONTROL: Self = Self(3, "QUIC flow control error");
+    pub const STREAM_LIMIT: Self = Self(4, "too many QUIC streams");
+    pub const STREAM_STATE: Self = Self(5, "QUIC frame for the wrong stream");
+    pub const FINAL_SIZE: Self = Self(6, "a QUIC stream changed its size");
+    pub const ENCODING: Self = Self(7, "malformed QUIC frame");
+    pub const PARAMETERS: Self = Self(8, "invalid QUIC transport parameters");
+    pub const ID_LIMIT: Self = Self(9, "too many QUIC connection ids");
+    pub const PROTOCOL: Self = Self(10, "QUIC protocol error");
+    /// Stands for an error of HTTP/3 before the handshake is done.
+    pub const APPLICATION: u64 = 12;
+    pub const CRYPTO_BUFFER: Self = Self(13, "the TLS handshake is too large");
+    pub const KEYS_WORN: Self = Self(15, "the QUIC keys have reached their limit");
+    /// Plus the number of a TLS alert.
+    pub const TLS: u64 = 0x100;
+
+    pub const fn unless(self, holds: bool) -> Result<(), Self> {
+        if holds { Ok(()) } else { Err(self) }
+    }
+}
+
+pub enum Frame<'a> {
+    Padding,
+
+    Ping,
+    /// The peer has reached one of our limits.
+    Blocked,
+    Ack(Ack<'a>),
+    Reset {
+        id: u64,
+        size: u64,
+    },
+    Stop {
+        id: u64,
+        code: u64,
+    },
+    Crypto {
+        offset: u64,
+        data: &'a [u8],
+    },
+    NewToken,
+    Stream {
+        id: u64,
+        offset: u64,
+        data: &'a [u8],
+        is_last: bool,
+    },
+    MaxData(u64),
+    MaxStreamData {
+        id: u64,
+        limit: u64,
+    },
+    MaxStreams {
+        direction: usize,
+        limit: u64,
+    },
+    NewId {
+        sequence: u64,
+        retire_below: u64,
+        id: ConnectionId,
+        reset_token: [u8; 16],
+    },
+    RetireId,
+    Challenge([u8; 8]),
+    Response([u8; 8]),
+    Close {
+        code: u64,
+        is_application: bool,
+    },
+    HandshakeDone,
+}
+
+/// The packet numbers that have arrived; as an iterator, from the highest range down.
+#[derive(Clone)]
+pub struct Ack<'a> {
+    pub largest: u64,
+    pub delay: u64,
+    /// The top of the next range, and the encoded lengths and gaps from there on.
+    top: Option<u64>,
+    rest: &'a [u8],
+}
+
+impl Iterator for Ack<'_> {
+    type Item = Range<u64>;
+
+    fn next(&mut self) -> Option<Range<u64>> {
+        let top = self.top?;
+        let bottom = top.checked_sub(number(&mut self.rest)?)?;
+        self.top = number(&mut self.rest).and_then(|gap| bottom.checked_sub(gap + 2));
+        Some(bottom..top + 1)
+    }
+}
+
+impl<'a> Ack<'a> {
+    fn parse(bytes: &mut &'a [u8], has_counts: bool) -> Option<Self> {
+        let [largest, delay, gaps] = numbers(bytes)?;
+        let all = *bytes;
+        (0..=2 * gaps).try_for_each(|_| number(bytes).map(drop))?;
+        let (top, rest) = (Some(largest), &all[..all.len() - bytes.len()]);
+        if has_counts {
+            numbers::<3>(bytes)?;
+        }
+        let ack = Self {
+            largest,
+            delay,
+            top,
+            rest,
+        };
+        (ack.clone().count() as u64 == gaps + 1).then_some(ack)
+    }
+}
+
+impl<'a> Frame<'a> {
+    pub fn parse(bytes: &mut &'a [u8]) -> Option<Self> {
+        Some(match number(bytes)? {
+            0 => {
+                *bytes = &bytes[bytes.iter().take_while(|it| **it == 0).count()..];
+                Self::Padding
+            }
+            PING => Self::Ping,
+            kind @ (ACK | ACK_WITH_COUNTS) => Self::Ack(Ack::parse(bytes, kind != ACK)?),
+            RESET_STREAM => numbers(bytes).map(|[id, _, size]| Self::Reset { id, size })?,
+            STOP_SENDING => numbers(bytes).map(|[id, code]| Self::Stop { id, code })?,
+            CRYPTO => Self::Crypto {
+                offset: number(bytes)?,
+                data: counted(bytes)?,
+            },
+            NEW_TOKEN => counted(bytes)?.first().map(|_| Self::NewToken)?,
+            kind @ 0x08..=0x0f => {
+                let id = number(bytes)?;
+                let offset = if kind & 4 == 0 { 0 } else { number(bytes)? };
+                let data = if kind & 2 == 0 {
+                    core::mem::take(bytes)
+                } else {
+                    counted(bytes)?
+                };
+                let is_last = kind & 1 != 0;
+                (offset + data.len() as u64 <= NUMBER_MAX).then_some(Self::Stream {
+                    id,
+                    offset,
+                    data,
+                    is_last,
+                })?
+            }
+            MAX_DATA => Self::MaxData(number(bytes)?),
+            MAX_STREAM_DATA => {
+                numbers(bytes).map(|[id, limit]| Self::MaxStreamData { id, limit })?
+            }
+            kind @ (MAX_STREAMS | 0x13) => Self::MaxStreams {
+                direction: kind as usize & 1,
+                limit: number(bytes).filter(|it| *it <= STREAMS_MAX)?,
+            },
+            DATA_BLOCKED => number(bytes).map(|_| Self::Blocked)?,
+            STREAM_DATA_BLOCKED => numbers::<2>(bytes).map(|_| Self::Blocked)?,
+            0x16 | 0x17 => (number(bytes)? <= STREAMS_MAX).then_some(Self::Blocked)?,
+            NEW_CONNECTION_ID => {
+                let [sequence, retire_below] =
+                    numbers(bytes).filter(|[own, below]| below <= own)?;
+                let id = ConnectionId::new(short(bytes)?).filter(|it| !it.is_empty())?;
+                Self::NewId {
+                    sequence,
+                    retire_below,
+                    id,
+                    reset_token: array(bytes)?,
+                }
+            }
+            RETIRE_CONNECTION_ID => number(bytes).map(|_| Self::RetireId)?,
+            PATH_CHALLENGE => Self::Challenge(array(bytes)?),
+            PATH_RESPONSE => Self::Response(array(bytes)?),
+            kind @ (CLOSE | APPLICATION_CLOSE) => {
+                let (code, is_application) = (number(bytes)?, kind != CLOSE);
+                if !is_application {
+                    number(bytes)?;
+                }
+                counted(bytes).map(|_| Self::Close {
+                    code,
+                    is_application,
+                })?
+            }
+            HANDSHAKE_DONE => Self::HandshakeDone,
+            _ => return None,
+        })
+    }
+
+    /// Must its packet be acknowledged?
+    pub const fn elicits_ack(&self) -> bool {
+        !matches!(self, Self::Padding | Self::Ack(_) | Self::Close { .. })
+    }
+
+    /// A packet that has only these tries a path, and does not move the connection to it (9.1).
+    pub const fn is_probing(&self) -> bool {
+        matches!(
+            self,
+            Self::Padding | Self::NewId { .. } | Self::Challenge(_) | Self::Response(_)
+        )
+    }
+
+    /// May it come before the handshake is done (12.4)?
+    pub const fn is_of_handshake(&self) -> bool {
+        matches!(
+            self,
+            Self::Padding
+                | Self::Ping
+                | Self::Ack(_)
+                | Self::Crypto { .. }
+                | Self::Close {
+                    is_application: false,
+                    ..
+                }
+        )
+    }
+}
+
+fn numbers<const COUNT: usize>(bytes: &mut &[u8]) -> Option<[u64; COUNT]> {
+    let mut all = [0; COUNT];
+    for place in &mut all {
+        *place = number(bytes)?;
+    }
+    Some(all)
+}

@@ -1,0 +1,271 @@
+//! Integers, connection ids and packet headers (RFC 9000, 16 and 17), and their protection (RFC 9001, 5).
+
+use alloc::vec::Vec;
+use rayos_tls::quic::{HeaderKey, Level, PacketKey, TAG_BYTES, retry_tag};
+
+pub const VERSION: u32 = 1;
+pub const NUMBER_MAX: u64 = (1 << 62) - 1;
+/// Of the ids that we choose.
+pub const ID_BYTES: usize = 8;
+const ID_BYTES_MAX: usize = 20;
+/// Of the packet numbers that we send.
+const NUMBER_BYTES: usize = 4;
+
+const LONG: u8 = 0x80;
+pub const FIXED: u8 = 0x40;
+const KEY_PHASE: u8 = 0x04;
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub struct ConnectionId([u8; ID_BYTES_MAX], u8);
+
+impl ConnectionId {
+    pub fn new(bytes: &[u8]) -> Option<Self> {
+        let mut id = Self([0; ID_BYTES_MAX], bytes.len() as u8);
+        id.0.get_mut(..bytes.len())?.copy_from_slice(bytes);
+        Some(id)
+    }
+}
+
+impl core::ops::Deref for ConnectionId {
+    type Target = [u8];
+
+    fn deref(&self) -> &[u8] {
+        &self.0[..usize::from(self.1)]
+    }
+}
+
+/// Reads an integer of variable length.
+pub fn number(bytes: &mut &[u8]) -> Option<u64> {
+    let (first, rest) = bytes
+        .split_off(..1 << (bytes.first()? >> 6))?
+        .split_first()?;
+    Some(
+        rest.iter()
+            .fold(u64::from(first & 0x3f), |sum, it| sum << 8 | u64::from(*it)),
+    )
+}
+
+/// Reads bytes behind their length.
+pub fn counted<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
+    let length = number(bytes)?;
+    bytes.split_off(..length as usize)
+}
+
+/// The same with a length of one byte.
+pub fn short<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
+    let length = *bytes.split_off_first()?;
+    bytes.split_off(..usize::from(length))
+}
+
+pub fn array<const COUNT: usize>(bytes: &mut &[u8]) -> Option<[u8; COUNT]> {
+    bytes.split_off(..COUNT)?.try_into().ok()
+}
+
+/// Appends integers of variable length.
+pub fn put(out: &mut Vec<u8>, numbers: &[u64]) {
+    for number in numbers {
+        let size: u64 = match number {
+            ..0x40 => 0,
+            0x40..0x4000 => 1,
+            0x4000..0x4000_0000 => 2,
+            _ => 3,
+        };
+        let marked = number | size << ((8 << size) - 2);
+        out.extend_from_slice(&marked.to_be_bytes()[8 - (1 << size)..]);
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Kind {
+    Protected(Level),
+    EarlyData,
+    Retry,
+    /// Version Negotiation.
+    Versions,
+    OtherVersion,
+}
+
+/// What can be read of the first packet in a datagram without keys.
+pub struct Header<'a> {
+    pub kind: Kind,
+    pub destination: &'a [u8],
+    pub source: &'a [u8],
+    /// The token of an Initial or a Retry, or the list of versions.
+    pub token: &'a [u8],
+    pub number_at: usize,
+    /// Of the whole packet.
+    pub length: usize,
+}
+
+impl<'a> Header<'a> {
+    pub fn parse(datagram: &'a [u8]) -> Option<Self> {
+        let (first, mut rest) = datagram.split_first()?;
+        let mut header = Self {
+            kind: Kind::Protected(Level::Application),
+            destination: &[],
+            source: &[],
+            token: &[],
+            number_at: 1 + ID_BYTES,
+            length: datagram.len(),
+        };
+        if first & LONG == 0 {
+            header.destination = rest.get(..ID_BYTES)?;
+            return (first & FIXED != 0).then_some(header);
+        }
+        let version = u32::from_be_bytes(array(&mut rest)?);
+        (header.destination, header.source) = (short(&mut rest)?, short(&mut rest)?);
+        (header.kind, header.token) = match (version, first >> 4 & 7) {
+            (0, _) => (Kind::Versions, rest),
+            (VERSION, 4) => (Kind::Protected(Level::Initial), counted(&mut rest)?),
+            (VERSION, 5) => (Kind::EarlyData, &[][..]),
+            (VERSION, 6) => (Kind::Protected(Level::Handshake), &[][..]),
+            (VERSION, 7) => (Kind::Retry, rest.split_last_chunk::<TAG_BYTES>()?.0),
+            (VERSION, _) => return None,
+            _ => (Kind::OtherVersion, &[][..]),
+        };
+        if matches!(header.kind, Kind::Protected(_) | Kind::EarlyData) {
+            let body = counted(&mut rest)?;
+            header.length -= rest.len();
+            header.number_at = header.length - body.len();
+        }
+        Some(header)
+    }
+}
+
+/// A packet whose header is readable, and whose payload is still encrypted.
+pub struct Unmasked<'a> {
+    pub number: u64,
+    header: &'a [u8],
+    payload: &'a mut [u8],
+}
+
+impl<'a> Unmasked<'a> {
+    /// `expected` is the number behind the largest one so far.
+    pub fn new(
+        packet: &'a mut [u8],
+        number_at: usize,
+        key: &HeaderKey,
+        expected: u64,
+    ) -> Option<Self> {
+        let mask = key.mask(packet.get(number_at + 4..)?.first_chunk()?);
+        packet[0] ^= mask[0] & hidden_bits(packet[0]);
+        let count = usize::from(packet[0] & 3) + 1;
+        let (header, payload) = packet.split_at_mut(number_at + count);
+        let mut low = 0;
+        for (byte, mask) in header[number_at..].iter_mut().zip(&mask[1..]) {
+            *byte ^= mask;
+            low = low << 8 | u64::from(*byte);
+        }
+        // The number with these low bits that is nearest to the expected one (A.3).
+        let span = 1 << (8 * count);
+        let number = match expected & !(span - 1) | low {
+            near if near + span / 2 <= expected => near + span,
+            near if near > expected + span / 2 && near >= span => near - span,
+            near => near,
+        };
+        Some(Self {
+            number,
+            header,
+            payload,
+        })
+    }
+
+    pub const fn key_phase(&self) -> bool {
+        self.header[0] & KEY_PHASE != 0
+    }
+
+    pub const fn has_reserved_bits(&self) -> bool {
+        let first = self.header[0];
+        first & if first & LONG == 0 { 0x18 } else { 0x0c } != 0
+    }
+
+    pub fn open(self, key: &PacketKey) -> Option<&'a [u8]> {
+        key.open(self.number, self.header, self.payload)
+    }
+}
+
+const fn hidden_bits(first: u8) -> u8 {
+    if first & LONG == 0 { 0x1f } else { 0x0f }
+}
+
+/// The header of a packet to send.
+pub struct NewHeader<'a> {
+    pub level: Level,
+    pub destination: &'a [u8],
+    pub source: &'a [u8],
+    pub token: &'a [u8],
+    pub key_phase: bool,
+    pub number: u64,
+}
+
+impl NewHeader<'_> {
+    /// What a packet has beside its payload.
+    pub const fn overhead(&self) -> usize {
+        let long = 4 + 2 + self.source.len() + 2;
+        let own = match self.level {
+            Level::Initial => long + 1 + (self.token.len() >= 0x40) as usize + self.token.len(),
+            Level::Handshake => long,
+            Level::Application => 0,
+        };
+        1 + self.destination.len() + own + NUMBER_BYTES + TAG_BYTES
+    }
+
+    /// Appends the protected packet.
+    pub fn seal(&self, payload: &[u8], (mask, key): (&HeaderKey, &PacketKey), out: &mut Vec<u8>) {
+        let (start, first) = (out.len(), FIXED | (NUMBER_BYTES as u8 - 1));
+        if self.level == Level::Application {
+            out.push(first | (u8::from(self.key_phase) * KEY_PHASE));
+            out.extend_from_slice(self.destination);
+        } else {
+            let kind = if self.level == Level::Initial {
+                0
+            } else {
+                0x20
+            };
+            put_long(out, first | kind, VERSION, [self.destination, self.source]);
+            if self.level == Level::Initial {
+                put(out, &[self.token.len() as u64]);
+                out.extend_from_slice(self.token);
+            }
+            let length = (NUMBER_BYTES + payload.len() + TAG_BYTES) as u16;
+            out.extend((0x4000 | length).to_be_bytes());
+        }
+        out.extend((self.number as u32).to_be_bytes());
+        let end = out.len();
+        out.extend_from_slice(payload);
+        let (header, text) = out.split_at_mut(end);
+        let tag = key.seal(self.number, &header[start..], text);
+        out.extend(tag);
+        let [first, mask @ ..] = mask.mask(&core::array::from_fn(|index| out[end + index]));
+        out[start] ^= first & hidden_bits(out[start]);
+        for (byte, mask) in out[end - NUMBER_BYTES..].iter_mut().zip(mask) {
+            *byte ^= mask;
+        }
+    }
+}
+
+fn put_long(out: &mut Vec<u8>, first: u8, version: u32, ids: [&[u8]; 2]) {
+    out.push(LONG | first);
+    out.extend(version.to_be_bytes());
+    for id in ids {
+        out.push(id.len() as u8);
+        out.extend_from_slice(id);
+    }
+}
+
+/// Tells a client which version we speak.
+pub fn versions(asked: &Header<'_>) -> Vec<u8> {
+    let mut out = Vec::new();
+    put_long(&mut out, FIXED, 0, [asked.source, asked.destination]);
+    out.extend(VERSION.to_be_bytes());
+    out
+}
+
+/// Asks a client to come again, to that id and with the token.
+pub fn retry(asked: &Header<'_>, id: &[u8], token: &[u8]) -> Vec<u8> {
+    let mut out = Vec::new();
+    put_long(&mut out, 0x7f, VERSION, [asked.source, id]);
+    out.extend_from_slice(token);
+    out.extend(retry_tag(asked.destination, &out));
+    out
+}

@@ -1,0 +1,172 @@
+//! Connects QUIC to its UDP sockets and to the workers.
+
+use super::http3::Http3;
+use super::network::Network;
+use super::outlet::Outlet;
+use super::packet::protocol;
+use super::quic::{Computed, Path, Quic};
+use super::tls::TLS_JOBS_MAX;
+use super::udp::{UdpError, UdpSocket};
+use crate::base::job::Order;
+use crate::base::tenant::Tenant;
+use crate::base::time::Duration;
+use crate::subsystem::{Answer, Around};
+use alloc::vec::Vec;
+
+/// About what a key exchange and a signature take.
+const COST: Duration = Duration::from_micros(300);
+/// Even a node with a full heap takes a connection, so that it can be administered.
+const BYTES_LEAST: usize = 512 << 10;
+
+pub struct QuicSockets {
+    pub http3: Http3,
+    /// With their ports. Those whose service has ended stay until their connections have, as does that of our requests.
+    sockets: Vec<(u16, UdpSocket)>,
+    client: Option<UdpSocket>,
+    jobs: Vec<(u32, Answer<Computed>)>,
+}
+
+impl QuicSockets {
+    pub fn new(secret: [u8; 32], memory_bytes: u64) -> Self {
+        Self {
+            http3: Http3::new(Quic::new(secret, memory_bytes as usize)),
+            sockets: Vec::new(),
+            client: None,
+            jobs: Vec::new(),
+        }
+    }
+
+    fn socket_at(&self, port: u16) -> Option<UdpSocket> {
+        self.sockets
+            .iter()
+            .find(|(it, _)| *it == port)
+            .map(|(_, socket)| *socket)
+    }
+}
+
+impl Network {
+    /// Takes HTTP/3 requests at a UDP port for the service of a TCP port, with which it closes.
+    pub fn open_http3(
+        &mut self,
+        port: u16,
+        service: u16,
+        requests: usize,
+    ) -> Result<(), &'static str> {
+        if self.quic.socket_at(port).is_none() {
+            let refusal =
+                |_: UdpError| "the UDP port cannot be opened; see net sockets and firewall list";
+            let socket = self.open_datagrams(port).map_err(refusal)?;
+            self.quic.sockets.push((port, socket));
+        }
+        self.quic.http3.listen(port, service, requests as u64);
+        Ok(())
+    }
+
+    /// Runs before the services do.
+    pub(super) fn step_quic(&mut self, around: &mut Around) {
+        let (now, own) = (around.now(), &mut *self.quic);
+        let quic = &mut own.http3.quic;
+        quic.shared.now = now;
+        quic.shared
+            .memory
+            .set_spare(self.tls.spare_bytes + BYTES_LEAST);
+        for (serial, answer) in own.jobs.extract_if(.., |(_, it)| it.has_come()) {
+            let computed = answer.take().and_then(Result::ok);
+            quic.on_computed(serial, computed.ok_or("internal TLS error"));
+        }
+        let (ports, handlers) = (&mut around.machine, &mut *around.handlers);
+        let mut outlet = Outlet {
+            stack: &mut self.stack,
+            ports,
+            handlers,
+            now,
+        };
+        let mut bytes = Vec::new();
+        for socket in own.sockets.iter().map(|(_, it)| *it).chain(own.client) {
+            while let Some(datagram) = outlet.take_udp(socket) {
+                let (local, remote) = (datagram.local, datagram.remote);
+                datagram.payload().clone_into(&mut bytes);
+                outlet.release_udp(datagram);
+                if outlet
+                    .stack
+                    .interfaces
+                    .owner(Tenant::KERNEL, local.address)
+                    .is_some()
+                    || local.address.is_loopback()
+                {
+                    quic.receive(Path { local, remote }, &mut bytes);
+                }
+            }
+        }
+        own.http3.step();
+    }
+
+    /// Runs after the services have.
+    pub(super) fn send_quic(&mut self, around: &mut Around) {
+        self.start_quic_jobs(around);
+        let (now, own) = (around.now(), &mut *self.quic);
+        let (ports, handlers) = (&mut around.machine, &mut *around.handlers);
+        let mut outlet = Outlet {
+            stack: &mut self.stack,
+            ports,
+            handlers,
+            now,
+        };
+        let quic = &mut own.http3.quic;
+        quic.shared.now = now;
+        quic.transmit(&mut |Path { local, remote }, datagram| {
+            let listening = own.sockets.iter().find(|(port, _)| *port == local.port);
+            if listening.is_none() && own.client.is_none() {
+                own.client = outlet.bind_udp(Tenant::KERNEL, None, 0).ok();
+            }
+            if let Some(socket) = listening.map(|(_, it)| *it).or(own.client) {
+                // Why it did not leave is counted below; to QUIC it is lost.
+                let _ = outlet.send_udp_from(
+                    socket,
+                    listening.map(|_| local.address),
+                    remote,
+                    datagram,
+                );
+            }
+        });
+        if let Some(socket) = own
+            .client
+            .take_if(|_| !quic.connections().any(|it| it.is_client))
+        {
+            outlet.close_udp(socket);
+        }
+        let is_used = |port| {
+            quic.listeners.contains_key(&port)
+                || quic.connections().any(|it| it.path.local.port == port)
+        };
+        for (port, socket) in own.sockets.extract_if(.., |(port, _)| !is_used(*port)) {
+            outlet
+                .stack
+                .firewall
+                .withdraw(Tenant::KERNEL, protocol::UDP, port);
+            outlet.close_udp(socket);
+        }
+    }
+
+    fn start_quic_jobs(&mut self, around: &mut Around) {
+        let QuicSockets { http3, jobs, .. } = &mut *self.quic;
+        while http3.quic.has_waiting_handshakes()
+            && jobs.len() < TLS_JOBS_MAX
+            && around.jobs.has_room()
+            && let Some(config) = self.tls.config.clone()
+            && let Some((serial, job)) = http3.quic.next_job()
+        {
+            match config
+                .and_then(|config| around.start_job(Order::usual(COST), move || job.run(&config)))
+            {
+                Ok(answer) => jobs.push((serial, answer)),
+                Err(reason) => http3.quic.on_computed(serial, Err(reason)),
+            }
+        }
+    }
+
+    /// Does a handshake of TLS or QUIC wait for a worker, or for certificates?
+    pub fn has_waiting_handshakes(&self) -> bool {
+        self.tls.has_waiting_handshakes() || self.quic.http3.quic.has_waiting_handshakes()
+    }
+}

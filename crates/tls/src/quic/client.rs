@@ -1,0 +1,211 @@
+//! The client's side of a handshake. It sends a share for each of its groups, so no server has to ask for another.
+
+use super::message::*;
+use super::schedule::Schedule;
+use super::{Alert, Progress};
+use crate::{Config, TlsError};
+use alloc::boxed::Box;
+use alloc::vec::Vec;
+use rustls::client::danger::ServerCertVerifier;
+use rustls::crypto::ActiveKeyExchange;
+use rustls::pki_types::{CertificateDer, ServerName};
+use rustls::time_provider::TimeProvider;
+
+const BAD_CERTIFICATE: u8 = 42;
+
+/// Each is named after the message that must come next.
+#[derive(Default)]
+pub enum State {
+    Start,
+    /// With our hello.
+    Hello(Vec<u8>, Vec<Box<dyn ActiveKeyExchange>>),
+    Extensions(Schedule),
+    /// In these three, the flag says that the server has asked for our certificate.
+    Certificate(Schedule, bool),
+    Verify(Schedule, bool, CertificateDer<'static>),
+    Finished(Schedule, bool),
+    #[default]
+    Over,
+}
+
+pub fn hello(
+    config: &Config,
+    name: &str,
+    parameters: &[u8],
+    progress: &mut Progress,
+) -> Result<State, Alert> {
+    let crypto = &config.provider.crypto;
+    let shares: Result<Vec<_>, _> = crypto.kx_groups.iter().map(|it| it.start()).collect();
+    let shares = shares.map_err(|_| Alert::INTERNAL)?;
+    let public = shares
+        .iter()
+        .flat_map(|it| extension(it.group().into(), it.pub_key()));
+    let schemes = crypto.signature_verification_algorithms.supported_schemes();
+    let mut extensions = [
+        extension(VERSIONS, &vector(1, &[&TLS_1_3])),
+        extension(GROUPS, &list(shares.iter().map(|it| it.group().into()))),
+        extension(KEY_SHARE, &vector(2, &[&public.collect::<Vec<u8>>()])),
+        extension(SIGNATURE_SCHEMES, &list(schemes.into_iter().map(u16::from))),
+        protocol(),
+        extension(TRANSPORT_PARAMETERS, parameters),
+    ]
+    .concat();
+    if let ServerName::DnsName(_) = server_name(name)? {
+        let entry = vector(2, &[name.trim_end_matches('.').as_bytes()]);
+        extensions.extend(extension(SERVER_NAME, &vector(2, &[&[0], &entry])));
+    }
+    let suites = list(crypto.cipher_suites.iter().map(|it| it.suite().into()));
+    let (random, extensions) = (
+        config.provider.random.bytes::<32>(),
+        vector(2, &[&extensions]),
+    );
+    let hello = message(
+        CLIENT_HELLO,
+        &[&TLS_1_2, &random, &[0], &suites, &[1, 0], &extensions],
+    );
+    progress.outgoing[0].extend(&hello);
+    Ok(State::Hello(hello, shares))
+}
+
+impl State {
+    pub fn next(
+        self,
+        config: &Config,
+        name: &str,
+        received: &[u8],
+        progress: &mut Progress,
+    ) -> Result<Self, Alert> {
+        Ok(match self {
+            Self::Hello(own, shares) => {
+                let schedule = on_hello(config, &own, shares, received)?;
+                progress.handshake_keys = Some(schedule.handshake_keys());
+                Self::Extensions(schedule)
+            }
+            Self::Extensions(mut schedule) => {
+                let extensions = Reader::body(received, ENCRYPTED_EXTENSIONS)?.extensions()?;
+                let chosen = extensions.get(PROTOCOLS).map_err(|_| Alert::NO_PROTOCOL)?;
+                if extension(PROTOCOLS, chosen.0) != protocol() {
+                    return Err(Alert::NO_PROTOCOL);
+                }
+                progress.peer_parameters = Some(extensions.get(TRANSPORT_PARAMETERS)?.0.to_vec());
+                schedule.add(received);
+                Self::Certificate(schedule, false)
+            }
+            Self::Certificate(mut schedule, false) if received[0] == CERTIFICATE_REQUEST => {
+                schedule.add(received);
+                Self::Certificate(schedule, true)
+            }
+            Self::Certificate(mut schedule, is_asked) => {
+                schedule.add(received);
+                Self::Verify(schedule, is_asked, check_chain(config, name, received)?)
+            }
+            Self::Verify(mut schedule, is_asked, certificate) => {
+                check_signature(config, &certificate, &schedule.signed_text(), received)?;
+                schedule.add(received);
+                Self::Finished(schedule, is_asked)
+            }
+            Self::Finished(mut schedule, is_asked) => {
+                schedule.check_finished(received)?;
+                progress.application_keys = Some(schedule.application_keys());
+                if is_asked {
+                    progress.outgoing[1] = message(CERTIFICATE, &[&[0], &vector(3, &[])]);
+                    schedule.add(&progress.outgoing[1]);
+                }
+                progress.outgoing[1].extend(schedule.finished());
+                progress.is_complete = true;
+                Self::Over
+            }
+            Self::Start | Self::Over => return Err(Alert::UNEXPECTED),
+        })
+    }
+}
+
+fn on_hello(
+    config: &Config,
+    own: &[u8],
+    shares: Vec<Box<dyn ActiveKeyExchange>>,
+    received: &[u8],
+) -> Result<Schedule, Alert> {
+    let mut body = Reader::body(received, SERVER_HELLO)?;
+    body.take(2 + 32)?;
+    let (session, suite, compression) = (body.vector(1)?, body.number()?, body.take(1)?);
+    let extensions = body.extensions()?;
+    if !extensions.get(VERSIONS).is_ok_and(|it| it.0 == TLS_1_3) {
+        return Err(Alert::OLD_VERSION);
+    }
+    let mut suites = config.provider.crypto.cipher_suites.iter();
+    let suite = suites
+        .find(|it| u16::from(it.suite()) == suite)
+        .and_then(|it| it.tls13());
+    let suite = suite.filter(|_| session.is_empty() && compression == [0]);
+    let mut share = extensions.get(KEY_SHARE)?;
+    let (group, share) = (share.number()?, share.last_vector(2)?);
+    let exchange = shares.into_iter().find(|it| u16::from(it.group()) == group);
+    let shared = exchange.and_then(|it| it.complete(share).ok());
+    let (suite, shared) = suite.zip(shared).ok_or(Alert::ILLEGAL)?;
+    Ok(Schedule::new(
+        suite,
+        true,
+        &[own, received].concat(),
+        shared.secret_bytes(),
+    ))
+}
+
+/// Returns the server's own certificate.
+fn check_chain(
+    config: &Config,
+    name: &str,
+    received: &[u8],
+) -> Result<CertificateDer<'static>, Alert> {
+    let mut body = Reader::body(received, CERTIFICATE)?;
+    body.vector(1)?;
+    let (mut entries, mut chain) = (Reader(body.last_vector(3)?), Vec::new());
+    while !entries.0.is_empty() {
+        chain.push(CertificateDer::from(entries.vector(3)?));
+        entries.vector(2)?;
+    }
+    let (first, others) = chain.split_first().ok_or(Alert::MALFORMED)?;
+    let now = config
+        .provider
+        .clock
+        .current_time()
+        .ok_or(Alert::INTERNAL)?;
+    let verified = config
+        .servers
+        .verify_server_cert(first, others, &server_name(name)?, &[], now);
+    verified.map_err(|why| Alert(BAD_CERTIFICATE, why.into()))?;
+    Ok(first.clone().into_owned())
+}
+
+fn check_signature(
+    config: &Config,
+    certificate: &CertificateDer<'_>,
+    text: &[u8],
+    received: &[u8],
+) -> Result<(), Alert> {
+    let mut body = Reader::body(received, CERTIFICATE_VERIFY)?;
+    let (scheme, signature) = (body.number()?, body.last_vector(2)?);
+    let mut known = config
+        .provider
+        .crypto
+        .signature_verification_algorithms
+        .mapping
+        .iter();
+    let found = known.find(|(it, _)| u16::from(*it) == scheme && signs_handshakes(scheme));
+    // The first one has the curve that the scheme names.
+    let algorithm = found.and_then(|(_, it)| it.first()).ok_or(Alert::ILLEGAL)?;
+    let parsed = webpki::EndEntityCert::try_from(certificate);
+    let verified = parsed.and_then(|it| it.verify_signature(*algorithm, text, signature));
+    verified.map_err(|_| Alert::FORGED)
+}
+
+fn server_name(name: &str) -> Result<ServerName<'_>, Alert> {
+    ServerName::try_from(name).map_err(|_| Alert(BAD_CERTIFICATE, TlsError::WrongName))
+}
+
+fn list(numbers: impl Iterator<Item = u16>) -> Vec<u8> {
+    vector(
+        2,
+        &[&numbers.flat_map(u16::to_be_bytes).collect::<Vec<u8>>()],
+    )
+}

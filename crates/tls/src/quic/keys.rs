@@ -1,0 +1,222 @@
+//! How packets and their headers are protected (RFC 9001, 5 and 6).
+
+use super::schedule::{Suite, derive, own_first};
+use crate::provider::suites;
+use aes_gcm::aead::{AeadInOut, KeyInit};
+use aes_gcm::aes::cipher::BlockCipherEncrypt;
+use aes_gcm::aes::{Aes128, Aes256};
+use aes_gcm::{Aes128Gcm, Aes256Gcm};
+use alloc::boxed::Box;
+use chacha20::ChaCha20;
+use chacha20::cipher::{KeyIvInit, StreamCipher, StreamCipherSeek};
+use chacha20poly1305::ChaCha20Poly1305;
+use hmac::{Hmac, Mac};
+use rustls::CipherSuite;
+use rustls::crypto::tls13::{HkdfExpander, OkmBlock};
+use sha2::Sha256;
+
+pub const TAG_BYTES: usize = 16;
+
+const INITIAL_SALT: &[u8; 20] =
+    b"\x38\x76\x2c\xf7\xf5\x59\x34\xb3\x4d\x17\x9a\xe6\xa4\xc8\x0c\xad\xcc\xbb\x7f\x0a";
+const RETRY_KEY: u128 = 0xbe0c_690b_9f66_575a_1d76_6b54_e368_c84e;
+const RETRY_NONCE: &[u8; 12] = b"\x46\x15\x99\xd3\x5d\x63\x2b\xf2\x23\x98\x25\xbb";
+
+pub struct KeyPair {
+    pub local: Keys,
+    pub remote: Keys,
+}
+
+/// Of one direction.
+pub struct Keys {
+    pub header: HeaderKey,
+    pub packet: PacketKey,
+}
+
+pub struct HeaderKey(Mask);
+
+enum Mask {
+    Aes128(Box<Aes128>),
+    Aes256(Box<Aes256>),
+    ChaCha([u8; 32]),
+}
+
+pub struct PacketKey {
+    cipher: Cipher,
+    iv: [u8; 12],
+    suite: Suite,
+    secret: OkmBlock,
+}
+
+enum Cipher {
+    Aes128(Box<Aes128Gcm>),
+    Aes256(Box<Aes256Gcm>),
+    ChaCha(ChaCha20Poly1305),
+}
+
+impl KeyPair {
+    /// Anybody can compute them from the connection id in the client's first packet.
+    pub fn initial(id: &[u8], is_client: bool) -> Self {
+        let suite = &suites::AES_128;
+        let secret = suite
+            .hkdf_provider
+            .extract_from_secret(Some(INITIAL_SALT), id);
+        let labels = own_first(is_client, [b"client in", b"server in"]);
+        let [local, remote] = labels.map(|label| Keys::new(suite, derive(&*secret, label, &[])));
+        Self { local, remote }
+    }
+}
+
+impl Keys {
+    pub(super) fn new(suite: Suite, secret: OkmBlock) -> Self {
+        let from = &*suite.hkdf_provider.expander_for_okm(&secret);
+        let label = b"quic hp";
+        let mask = match suite.common.suite {
+            CipherSuite::TLS13_AES_128_GCM_SHA256 => {
+                Mask::Aes128(Box::new(Aes128::new(&key::<16>(from, label).into())))
+            }
+            CipherSuite::TLS13_AES_256_GCM_SHA384 => {
+                Mask::Aes256(Box::new(Aes256::new(&key::<32>(from, label).into())))
+            }
+            _ => Mask::ChaCha(key(from, label)),
+        };
+        Self {
+            header: HeaderKey(mask),
+            packet: PacketKey::new(suite, secret),
+        }
+    }
+}
+
+impl HeaderKey {
+    /// What hides the first byte and the packet number.
+    pub fn mask(&self, sample: &[u8; 16]) -> [u8; 5] {
+        let mut block = (*sample).into();
+        match &self.0 {
+            Mask::Aes128(cipher) => cipher.encrypt_block(&mut block),
+            Mask::Aes256(cipher) => cipher.encrypt_block(&mut block),
+            Mask::ChaCha(key) => {
+                let [a, b, c, d, nonce @ ..] = *sample;
+                let mut cipher = ChaCha20::new(key.into(), &nonce.into());
+                let counter = u64::from(u32::from_le_bytes([a, b, c, d]));
+                block.fill(0);
+                // The crate refuses the last block. One packet in 2^32 is lost for that.
+                let _ = cipher
+                    .try_seek(64 * counter)
+                    .and_then(|()| cipher.try_apply_keystream(&mut block));
+            }
+        }
+        core::array::from_fn(|index| block[index])
+    }
+}
+
+impl PacketKey {
+    fn new(suite: Suite, secret: OkmBlock) -> Self {
+        let from = &*suite.hkdf_provider.expander_for_okm(&secret);
+        let label = b"quic key";
+        let cipher = match suite.common.suite {
+            CipherSuite::TLS13_AES_128_GCM_SHA256 => {
+                Cipher::Aes128(Box::new(Aes128Gcm::new(&key::<16>(from, label).into())))
+            }
+            CipherSuite::TLS13_AES_256_GCM_SHA384 => {
+                Cipher::Aes256(Box::new(Aes256Gcm::new(&key::<32>(from, label).into())))
+            }
+            _ => Cipher::ChaCha(ChaCha20Poly1305::new(&key::<32>(from, label).into())),
+        };
+        Self {
+            cipher,
+            iv: key(from, b"quic iv"),
+            suite,
+            secret,
+        }
+    }
+
+    /// The key after the next update.
+    pub fn next(&self) -> Self {
+        let from = self.suite.hkdf_provider.expander_for_okm(&self.secret);
+        Self::new(self.suite, derive(&*from, b"quic ku", &[]))
+    }
+
+    pub fn seal(&self, number: u64, header: &[u8], text: &mut [u8]) -> [u8; TAG_BYTES] {
+        let (nonce, text) = (&self.nonce(number).into(), text.into());
+        let tag = match &self.cipher {
+            Cipher::Aes128(it) => it.encrypt_inout_detached(nonce, header, text),
+            Cipher::Aes256(it) => it.encrypt_inout_detached(nonce, header, text),
+            Cipher::ChaCha(it) => it.encrypt_inout_detached(nonce, header, text),
+        };
+        let Ok(tag) = tag else {
+            unreachable!("a datagram is not too long for a cipher");
+        };
+        tag.into()
+    }
+
+    /// Decrypts a payload with its tag in place; `None` if it is not authentic.
+    pub fn open<'a>(&self, number: u64, header: &[u8], payload: &'a mut [u8]) -> Option<&'a [u8]> {
+        let (text, tag) = payload.split_last_chunk_mut::<TAG_BYTES>()?;
+        let (nonce, tag, both) = (
+            &self.nonce(number).into(),
+            &(*tag).into(),
+            (&mut *text).into(),
+        );
+        let opened = match &self.cipher {
+            Cipher::Aes128(it) => it.decrypt_inout_detached(nonce, header, both, tag),
+            Cipher::Aes256(it) => it.decrypt_inout_detached(nonce, header, both, tag),
+            Cipher::ChaCha(it) => it.decrypt_inout_detached(nonce, header, both, tag),
+        };
+        opened.ok().map(|()| &*text)
+    }
+
+    fn nonce(&self, number: u64) -> [u8; 12] {
+        let number = u128::from(number).to_be_bytes();
+        core::array::from_fn(|index| self.iv[index] ^ number[4 + index])
+    }
+}
+
+/// The last bytes of a Retry packet, which answers a packet to `original_id` (5.8).
+pub fn retry_tag(original_id: &[u8], packet: &[u8]) -> [u8; TAG_BYTES] {
+    let covered = [&[original_id.len() as u8], original_id, packet].concat();
+    let cipher = Aes128Gcm::new(&RETRY_KEY.to_be_bytes().into());
+    let tag = cipher.encrypt_inout_detached(RETRY_NONCE.into(), &covered, (&mut [][..]).into());
+    tag.unwrap_or_default().into()
+}
+
+/// Makes connection ids and tokens that others can neither guess nor forge.
+pub struct Secret(pub [u8; 32]);
+
+impl Secret {
+    /// Only the last of the parts may vary in length for one `purpose`.
+    pub fn tag(&self, purpose: u8, parts: &[&[u8]]) -> [u8; TAG_BYTES] {
+        let Ok(mut mac) = Hmac::<Sha256>::new_from_slice(&self.0) else {
+            unreachable!("HMAC takes keys of any length");
+        };
+        mac.update(&[purpose]);
+        parts.iter().for_each(|part| mac.update(part));
+        let tag = mac.finalize().into_bytes();
+        core::array::from_fn(|index| tag[index])
+    }
+
+    /// Compares in a time that does not depend on the content.
+    pub fn is_same(one: &[u8], other: &[u8]) -> bool {
+        subtle::ConstantTimeEq::ct_eq(one, other).into()
+    }
+}
+
+fn key<const BYTES: usize>(from: &dyn HkdfExpander, label: &[u8]) -> [u8; BYTES] {
+    let mut bytes = [0; BYTES];
+    expand(from, label, &[], &mut bytes);
+    bytes
+}
+
+/// HKDF-Expand-Label (RFC 8446, 7.1).
+pub(super) fn expand(from: &dyn HkdfExpander, label: &[u8], context: &[u8], out: &mut [u8]) {
+    let lengths = [0, out.len() as u8, 6 + label.len() as u8];
+    let info = [
+        &lengths[..],
+        b"tls13 ",
+        label,
+        &[context.len() as u8],
+        context,
+    ];
+    let Ok(()) = from.expand_slice(&info, out) else {
+        unreachable!("no key is longer than 255 hashes");
+    };
+}

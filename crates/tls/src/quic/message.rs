@@ -1,0 +1,108 @@
+//! The encoding of handshake messages (RFC 8446, 3 and 4).
+
+use super::Alert;
+use alloc::vec::Vec;
+
+pub const CLIENT_HELLO: u8 = 1;
+pub const SERVER_HELLO: u8 = 2;
+pub const ENCRYPTED_EXTENSIONS: u8 = 8;
+pub const CERTIFICATE: u8 = 11;
+pub const CERTIFICATE_REQUEST: u8 = 13;
+pub const CERTIFICATE_VERIFY: u8 = 15;
+pub const FINISHED: u8 = 20;
+pub const MESSAGE_HASH: u8 = 254;
+
+pub const SERVER_NAME: u16 = 0;
+pub const GROUPS: u16 = 10;
+pub const SIGNATURE_SCHEMES: u16 = 13;
+pub const PROTOCOLS: u16 = 16;
+pub const VERSIONS: u16 = 43;
+pub const KEY_SHARE: u16 = 51;
+pub const TRANSPORT_PARAMETERS: u16 = 57;
+
+pub const TLS_1_2: [u8; 2] = [3, 3];
+pub const TLS_1_3: [u8; 2] = [3, 4];
+/// More than any client sends; the search for duplicates is quadratic.
+const EXTENSIONS_MAX: usize = 64;
+
+pub struct Reader<'a>(pub &'a [u8]);
+
+impl<'a> Reader<'a> {
+    /// The body of a whole message, which must be of that kind.
+    pub fn body(message: &'a [u8], kind: u8) -> Result<Self, Alert> {
+        match message {
+            [found, _, _, _, body @ ..] if *found == kind => Ok(Self(body)),
+            _ => Err(Alert::UNEXPECTED),
+        }
+    }
+
+    pub fn take(&mut self, count: usize) -> Result<&'a [u8], Alert> {
+        self.0.split_off(..count).ok_or(Alert::MALFORMED)
+    }
+
+    pub fn number(&mut self) -> Result<u16, Alert> {
+        let bytes = self.take(2)?;
+        Ok(u16::from_be_bytes([bytes[0], bytes[1]]))
+    }
+
+    /// Bytes behind their length, which has `width` bytes.
+    pub fn vector(&mut self, width: usize) -> Result<&'a [u8], Alert> {
+        let digits = self.take(width)?.iter();
+        self.take(digits.fold(0, |sum, digit| sum << 8 | usize::from(*digit)))
+    }
+
+    /// The same, at the end.
+    pub fn last_vector(mut self, width: usize) -> Result<&'a [u8], Alert> {
+        let bytes = self.vector(width)?;
+        self.0.is_empty().then_some(bytes).ok_or(Alert::MALFORMED)
+    }
+
+    pub fn extensions(self) -> Result<Extensions<'a>, Alert> {
+        let (mut list, mut all) = (Self(self.last_vector(2)?), Extensions(Vec::new()));
+        while !list.0.is_empty() {
+            let kind = list.number()?;
+            if all.get(kind).is_ok() || all.0.len() == EXTENSIONS_MAX {
+                return Err(Alert::ILLEGAL);
+            }
+            all.0.push((kind, list.vector(2)?));
+        }
+        Ok(all)
+    }
+}
+
+pub struct Extensions<'a>(Vec<(u16, &'a [u8])>);
+
+impl<'a> Extensions<'a> {
+    pub fn get(&self, kind: u16) -> Result<Reader<'a>, Alert> {
+        let found = self.0.iter().find(|(it, _)| *it == kind);
+        found.map(|(_, bytes)| Reader(bytes)).ok_or(Alert::MISSING)
+    }
+}
+
+pub fn numbers(list: &[u8]) -> impl Iterator<Item = u16> {
+    list.as_chunks().0.iter().map(|it| u16::from_be_bytes(*it))
+}
+
+/// The parts behind their length, which has `width` bytes.
+pub fn vector(width: usize, parts: &[&[u8]]) -> Vec<u8> {
+    let length: usize = parts.iter().map(|it| it.len()).sum();
+    [&(length as u32).to_be_bytes()[4 - width..], &parts.concat()].concat()
+}
+
+pub fn extension(kind: u16, body: &[u8]) -> Vec<u8> {
+    [&kind.to_be_bytes()[..], &vector(2, &[body])].concat()
+}
+
+pub fn message(kind: u8, parts: &[&[u8]]) -> Vec<u8> {
+    [&[kind][..], &vector(3, parts)].concat()
+}
+
+/// The extension that names HTTP/3.
+pub fn protocol() -> Vec<u8> {
+    extension(PROTOCOLS, &vector(2, &[&vector(1, &[super::HTTP3])]))
+}
+
+/// SHA-1 and RSA with PKCS #1 may sign only certificates (RFC 8446, 4.2.3).
+pub const fn signs_handshakes(scheme: u16) -> bool {
+    matches!(scheme, 0x0403 | 0x0503 | 0x0603 | 0x0804..=0x0808)
+}

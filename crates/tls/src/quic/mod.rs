@@ -1,0 +1,135 @@
+//! The TLS 1.3 handshake as QUIC carries it, and the keys that come of it (RFC 9001).
+//!
+//! rustls has this handshake only with `std`. So its messages and their order are ours; key exchange, signatures, the
+//! key derivation and the check of certificates are the same as with TCP. There is no resumption and no early data.
+
+mod client;
+mod keys;
+mod message;
+mod schedule;
+mod server;
+#[cfg(test)]
+mod tests;
+
+pub use keys::{HeaderKey, KeyPair, Keys, PacketKey, Secret, TAG_BYTES, retry_tag};
+
+use crate::{Config, TlsError};
+use alloc::boxed::Box;
+use alloc::vec::Vec;
+
+/// The only application protocol.
+const HTTP3: &[u8] = b"h3";
+/// A longer message is refused; only chains of certificates come near it.
+const MESSAGE_BYTES_MAX: usize = 32 * 1024;
+
+/// The keys under which a message travels.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Level {
+    Initial,
+    Handshake,
+    Application,
+}
+
+/// Why a handshake failed, with the alert for the peer (RFC 8446, 6).
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Alert(pub u8, pub TlsError);
+
+impl Alert {
+    const UNEXPECTED: Self = Self(10, TlsError::Protocol);
+    const INCOMPATIBLE: Self = Self(40, TlsError::Incompatible);
+    const ILLEGAL: Self = Self(47, TlsError::Protocol);
+    const MALFORMED: Self = Self(50, TlsError::Protocol);
+    const FORGED: Self = Self(51, TlsError::Protocol);
+    const OLD_VERSION: Self = Self(70, TlsError::OldVersion);
+    pub const INTERNAL: Self = Self(80, TlsError::Internal);
+    const MISSING: Self = Self(109, TlsError::Protocol);
+    const NO_PROTOCOL: Self = Self(120, TlsError::Incompatible);
+}
+
+/// What one step of a handshake has produced.
+#[derive(Default)]
+pub struct Progress {
+    /// For the peer, at the first two levels.
+    pub outgoing: [Vec<u8>; 2],
+    pub handshake_keys: Option<KeyPair>,
+    /// A server must not read with them before the handshake is complete.
+    pub application_keys: Option<KeyPair>,
+    pub peer_parameters: Option<Vec<u8>>,
+    pub is_complete: bool,
+}
+
+pub struct Handshake {
+    side: Side,
+    /// Our transport parameters.
+    parameters: Vec<u8>,
+    /// The level that is read now, and the start of a message.
+    level: Level,
+    incoming: Vec<u8>,
+}
+
+enum Side {
+    Server(server::State),
+    Client(Box<str>, client::State),
+}
+
+impl Handshake {
+    /// With a name, it is that of a client, and the server must have a certificate for the name.
+    pub fn new(server_name: Option<Box<str>>, parameters: Vec<u8>) -> Self {
+        Self {
+            side: match server_name {
+                Some(name) => Side::Client(name, client::State::Start),
+                None => Side::Server(server::State::Start),
+            },
+            parameters,
+            level: Level::Initial,
+            incoming: Vec::new(),
+        }
+    }
+
+    pub const fn level(&self) -> Level {
+        self.level
+    }
+
+    /// Takes the peer's next bytes at `level()`; a client begins with none. It may take milliseconds. After an error or
+    /// the end, the handshake must be dropped.
+    pub fn advance(&mut self, config: &Config, bytes: &[u8]) -> Result<Progress, Alert> {
+        let mut progress = Progress::default();
+        if let Side::Client(name, state @ client::State::Start) = &mut self.side {
+            *state = client::hello(config, name, &self.parameters, &mut progress)?;
+        }
+        self.incoming.extend_from_slice(bytes);
+        while let [_, a, b, c, ..] = self.incoming[..] {
+            let length = 4 + u32::from_be_bytes([0, a, b, c]) as usize;
+            if length > MESSAGE_BYTES_MAX {
+                return Err(Alert::ILLEGAL);
+            }
+            let Some(message) = self.incoming.get(..length) else {
+                break;
+            };
+            match &mut self.side {
+                Side::Server(state) => {
+                    *state = core::mem::take(state).next(
+                        config,
+                        &self.parameters,
+                        message,
+                        &mut progress,
+                    )?;
+                }
+                Side::Client(name, state) => {
+                    *state = core::mem::take(state).next(config, name, message, &mut progress)?;
+                }
+            }
+            self.incoming.drain(..length);
+            let level = match progress.is_complete {
+                true => Level::Application,
+                false if progress.handshake_keys.is_some() => Level::Handshake,
+                false => self.level,
+            };
+            // What follows a change of keys must come under the new ones (RFC 9001, 4.1.3).
+            if core::mem::replace(&mut self.level, level) != level && !self.incoming.is_empty() {
+                return Err(Alert::UNEXPECTED);
+            }
+        }
+        Ok(progress)
+    }
+}

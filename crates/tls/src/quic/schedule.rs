@@ -1,0 +1,105 @@
+//! The transcript and the secrets of a handshake (RFC 8446, 7.1).
+
+use super::Alert;
+use super::keys::{KeyPair, Keys, Secret, expand};
+use super::message::{FINISHED, Reader, message};
+use alloc::boxed::Box;
+use alloc::vec::Vec;
+use rustls::Tls13CipherSuite;
+use rustls::crypto::hash::Context;
+use rustls::crypto::tls13::{HkdfExpander, OkmBlock};
+
+pub type Suite = &'static Tls13CipherSuite;
+
+/// From the server's hello on.
+pub struct Schedule {
+    suite: Suite,
+    is_client: bool,
+    transcript: Box<dyn Context>,
+    /// The handshake's traffic secrets: ours, and the peer's.
+    secrets: [OkmBlock; 2],
+    master: Box<dyn HkdfExpander>,
+}
+
+impl Schedule {
+    /// `hellos` are all messages so far.
+    pub fn new(suite: Suite, is_client: bool, hellos: &[u8], shared: &[u8]) -> Self {
+        let (hkdf, hash) = (suite.hkdf_provider, suite.common.hash_provider);
+        let mut transcript = hash.start();
+        transcript.update(hellos);
+        let salt = |from: &dyn HkdfExpander| derive(from, b"derived", hash.hash(&[]).as_ref());
+        let early = hkdf.extract_from_zero_ikm(None);
+        let handshake = hkdf.extract_from_secret(Some(salt(&*early).as_ref()), shared);
+        let labels = own_first(is_client, [b"c hs traffic", b"s hs traffic"]);
+        let seen = transcript.fork_finish();
+        Self {
+            suite,
+            is_client,
+            transcript,
+            secrets: labels.map(|label| derive(&*handshake, label, seen.as_ref())),
+            master: hkdf.extract_from_zero_ikm(Some(salt(&*handshake).as_ref())),
+        }
+    }
+
+    pub fn add(&mut self, message: &[u8]) {
+        self.transcript.update(message);
+    }
+
+    pub fn handshake_keys(&self) -> KeyPair {
+        self.keys(self.secrets.clone())
+    }
+
+    /// Right after the server's Finished.
+    pub fn application_keys(&self) -> KeyPair {
+        let labels = own_first(self.is_client, [b"c ap traffic", b"s ap traffic"]);
+        let seen = self.transcript.fork_finish();
+        self.keys(labels.map(|label| derive(&*self.master, label, seen.as_ref())))
+    }
+
+    fn keys(&self, secrets: [OkmBlock; 2]) -> KeyPair {
+        let [local, remote] = secrets.map(|secret| Keys::new(self.suite, secret));
+        KeyPair { local, remote }
+    }
+
+    /// What the server signs (4.4.3).
+    pub fn signed_text(&self) -> Vec<u8> {
+        let seen = self.transcript.fork_finish();
+        let purpose = b"TLS 1.3, server CertificateVerify\0";
+        [&[b' '; 64][..], purpose, seen.as_ref()].concat()
+    }
+
+    pub fn finished(&self) -> Vec<u8> {
+        message(FINISHED, &[&self.proof(&self.secrets[0])])
+    }
+
+    pub fn check_finished(&mut self, message: &[u8]) -> Result<(), Alert> {
+        let proof = Reader::body(message, FINISHED)?.0;
+        if !Secret::is_same(proof, &self.proof(&self.secrets[1])) {
+            return Err(Alert::FORGED);
+        }
+        self.add(message);
+        Ok(())
+    }
+
+    fn proof(&self, secret: &OkmBlock) -> Vec<u8> {
+        let hkdf = self.suite.hkdf_provider;
+        let key = derive(&*hkdf.expander_for_okm(secret), b"finished", &[]);
+        let seen = self.transcript.fork_finish();
+        hkdf.hmac_sign(&key, seen.as_ref()).as_ref().to_vec()
+    }
+}
+
+pub const fn own_first<T: Copy>(is_client: bool, [client, server]: [T; 2]) -> [T; 2] {
+    match is_client {
+        true => [client, server],
+        false => [server, client],
+    }
+}
+
+/// A secret as long as the hash.
+pub fn derive(from: &dyn HkdfExpander, label: &[u8], context: &[u8]) -> OkmBlock {
+    let mut bytes = [0; OkmBlock::MAX_LEN];
+    let bytes = &mut bytes[..from.hash_len()];
+    expand(from, label, context, bytes);
+    OkmBlock::new(bytes)
+}

@@ -1,0 +1,189 @@
+//! The server's side of a handshake.
+
+use super::message::*;
+use super::schedule::{Schedule, Suite};
+use super::{Alert, HTTP3, Progress};
+use crate::Config;
+use alloc::vec::Vec;
+use rustls::SignatureScheme;
+use rustls::crypto::SupportedKxGroup;
+use sha2::{Digest, Sha256};
+
+type Group = &'static dyn SupportedKxGroup;
+
+#[derive(Default)]
+pub enum State {
+    Start,
+    /// The client was asked for another key share. With the transcript, and the suite that was chosen.
+    SecondHello(Vec<u8>, Suite),
+    Finished(Schedule),
+    #[default]
+    Over,
+}
+
+struct Hello<'a> {
+    suite: Suite,
+    extensions: Extensions<'a>,
+}
+
+impl State {
+    pub fn next(
+        self,
+        config: &Config,
+        parameters: &[u8],
+        message: &[u8],
+        progress: &mut Progress,
+    ) -> Result<Self, Alert> {
+        let (mut hellos, chosen) = match self {
+            Self::Start => (Vec::new(), None),
+            Self::SecondHello(hellos, suite) => (hellos, Some(suite)),
+            Self::Finished(mut schedule) => {
+                schedule.check_finished(message)?;
+                progress.is_complete = true;
+                return Ok(Self::Over);
+            }
+            Self::Over => return Err(Alert::UNEXPECTED),
+        };
+        let hello = Hello::parse(config, message)?;
+        if chosen.is_some_and(|it| it != hello.suite) {
+            return Err(Alert::ILLEGAL);
+        }
+        let Some((group, share)) = hello.share(config)? else {
+            return match chosen {
+                None => hello.ask_again(config, message, progress),
+                Some(_) => Err(Alert::ILLEGAL),
+            };
+        };
+        let exchange = group.start_and_complete(share);
+        let exchange = exchange.map_err(|_| Alert::ILLEGAL)?;
+        let own_share = extension(exchange.group.into(), &exchange.pub_key);
+        let answer = hello.answer(&config.provider.random.bytes(), &own_share);
+        hellos.extend(message.iter().chain(&answer));
+        progress.outgoing[0].extend(answer);
+        let mut schedule =
+            Schedule::new(hello.suite, false, &hellos, exchange.secret.secret_bytes());
+        progress.handshake_keys = Some(schedule.handshake_keys());
+        progress.outgoing[1] = hello.authenticate(config, parameters, &mut schedule)?;
+        progress.application_keys = Some(schedule.application_keys());
+        progress.peer_parameters = Some(hello.extensions.get(TRANSPORT_PARAMETERS)?.0.to_vec());
+        Ok(Self::Finished(schedule))
+    }
+}
+
+impl<'a> Hello<'a> {
+    fn parse(config: &Config, message: &'a [u8]) -> Result<Self, Alert> {
+        let mut body = Reader::body(message, CLIENT_HELLO)?;
+        body.take(2 + 32)?;
+        let (session, suites, compression) = (body.vector(1)?, body.vector(2)?, body.vector(1)?);
+        let extensions = body.extensions()?;
+        let versions = extensions.get(VERSIONS).map_err(|_| Alert::OLD_VERSION)?;
+        if !versions.last_vector(1)?.as_chunks().0.contains(&TLS_1_3) {
+            return Err(Alert::OLD_VERSION);
+        }
+        // QUIC has no compatibility mode (RFC 9001, 8.4).
+        if !session.is_empty() || compression != [0] {
+            return Err(Alert::ILLEGAL);
+        }
+        let protocols = extensions.get(PROTOCOLS).map_err(|_| Alert::NO_PROTOCOL)?;
+        let mut protocols = Reader(protocols.last_vector(2)?);
+        while protocols.vector(1).map_err(|_| Alert::NO_PROTOCOL)? != HTTP3 {}
+        extensions.get(TRANSPORT_PARAMETERS)?;
+        let mut own = config.provider.crypto.cipher_suites.iter();
+        let suite = own.find(|own| numbers(suites).any(|it| it == u16::from(own.suite())));
+        let suite = suite.and_then(|it| it.tls13()).ok_or(Alert::INCOMPATIBLE)?;
+        Ok(Self { suite, extensions })
+    }
+
+    /// The client's share for the group that we like best.
+    fn share(&self, config: &Config) -> Result<Option<(Group, &'a [u8])>, Alert> {
+        for group in &config.provider.crypto.kx_groups {
+            let mut shares = Reader(self.extensions.get(KEY_SHARE)?.last_vector(2)?);
+            while !shares.0.is_empty() {
+                let (name, share) = (shares.number()?, shares.vector(2)?);
+                if name == u16::from(group.name()) {
+                    return Ok(Some((*group, share)));
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    /// HelloRetryRequest (RFC 8446, 4.1.4).
+    fn ask_again(
+        &self,
+        config: &Config,
+        hello: &[u8],
+        progress: &mut Progress,
+    ) -> Result<State, Alert> {
+        let offered = self.extensions.get(GROUPS)?.last_vector(2)?;
+        let own = config.provider.crypto.kx_groups.iter();
+        let mut own = own.map(|it| u16::from(it.name()));
+        let group = own.find(|own| numbers(offered).any(|it| it == *own));
+        let group = group.ok_or(Alert::INCOMPATIBLE)?.to_be_bytes();
+        let request = self.answer(&Sha256::digest(b"HelloRetryRequest").into(), &group);
+        let hash = self.suite.common.hash_provider.hash(hello);
+        let mut hellos = message(MESSAGE_HASH, &[hash.as_ref()]);
+        hellos.extend(&request);
+        progress.outgoing[0].extend(request);
+        Ok(State::SecondHello(hellos, self.suite))
+    }
+
+    fn answer(&self, random: &[u8; 32], share: &[u8]) -> Vec<u8> {
+        let suite = u16::from(self.suite.common.suite).to_be_bytes();
+        let extensions = vector(
+            2,
+            &[&extension(VERSIONS, &TLS_1_3), &extension(KEY_SHARE, share)],
+        );
+        message(
+            SERVER_HELLO,
+            &[&TLS_1_2, random, &[0], &suite, &[0], &extensions],
+        )
+    }
+
+    fn server_name(&self) -> Option<&'a str> {
+        let mut names = Reader(self.extensions.get(SERVER_NAME).ok()?.last_vector(2).ok()?);
+        names.take(1).ok()?;
+        let name = core::str::from_utf8(names.vector(2).ok()?).ok();
+        name.filter(|it| crate::is_server_name(it))
+    }
+
+    /// All that the server says under the handshake's keys.
+    fn authenticate(
+        &self,
+        config: &Config,
+        parameters: &[u8],
+        schedule: &mut Schedule,
+    ) -> Result<Vec<u8>, Alert> {
+        let schemes = numbers(self.extensions.get(SIGNATURE_SCHEMES)?.last_vector(2)?);
+        let schemes = schemes.filter(|it| signs_handshakes(*it));
+        let schemes: Vec<_> = schemes.map(SignatureScheme::from).collect();
+        let name = self.server_name().map(str::to_ascii_lowercase);
+        let chain = config.resolver.choose(name.as_deref(), &schemes);
+        let signer = chain
+            .key
+            .choose_scheme(&schemes)
+            .ok_or(Alert::INCOMPATIBLE)?;
+        let extensions = vector(
+            2,
+            &[&protocol(), &extension(TRANSPORT_PARAMETERS, parameters)],
+        );
+        let mut flight = message(ENCRYPTED_EXTENSIONS, &[&extensions]);
+        let entries = chain
+            .cert
+            .iter()
+            .flat_map(|it| [vector(3, &[it]), vector(2, &[])]);
+        let entries: Vec<u8> = entries.flatten().collect();
+        flight.extend(message(CERTIFICATE, &[&[0], &vector(3, &[&entries])]));
+        schedule.add(&flight);
+        let signature = signer.sign(&schedule.signed_text());
+        let signature = extension(
+            signer.scheme().into(),
+            &signature.map_err(|_| Alert::INTERNAL)?,
+        );
+        let verify = message(CERTIFICATE_VERIFY, &[&signature]);
+        schedule.add(&verify);
+        let finished = schedule.finished();
+        schedule.add(&finished);
+        Ok([flight, verify, finished].concat())
+    }
+}
