@@ -11,6 +11,7 @@ use crate::base::job::Order;
 use crate::base::tenant::Tenant;
 use crate::base::time::Duration;
 use crate::subsystem::{Answer, Around};
+use alloc::borrow::ToOwned;
 use alloc::vec::Vec;
 
 /// About what a key exchange and a signature take.
