@@ -77,7 +77,7 @@ async def main():
         async with connect("rayos", 443, cipher_suites=[suite]) as client:
             assert (await client.ask("rayos", "/"))[1] == open("index", "rb").read()
             client.request_key_update()
-            await client.ask("rayos", "/api/v1/uptime", status=b"401")
+            await client.ask("rayos", "/api/v1/mem/status", status=b"401")
     async with connect("rayos", 443) as client:
         await asyncio.gather(*[client.ask("rayos", "/") for _ in range(50)])
     async with connect("web.mesh", 8443) as client:

@@ -27,6 +27,7 @@ mod mesh;
 mod mesh_pressure;
 mod mesh_tls;
 mod migration;
+mod names;
 mod network;
 mod notary;
 mod power_cut;

@@ -68,7 +68,10 @@ fn other_implementations_get_every_byte_over_http3() -> anyhow::Result<()> {
     let mut instance = Server::start(&lab, "instance", "python3", ["quic/instance.py", &files])?;
     let image = lab.scratch().path().join("disk.img");
     File::create(&image)?.set_len(64 << 20)?;
-    let shape = lab.shape().setting("token=correct-horse-battery");
+    let shape = lab
+        .shape()
+        .memory_mib(256)
+        .setting("token=correct-horse-battery");
     let mut guest = Guest::boot(&shape.virtio(Device::new("disk0", Role::Disk(image))))?;
     guest.expect_reachable(&lab, IpAddr::V4(GUEST))?;
     guest.lay_out()?;
@@ -76,43 +79,46 @@ fn other_implementations_get_every_byte_over_http3() -> anyhow::Result<()> {
     guest.ask(&format!("mesh register web {HOST}:9000"))?;
     let root = guest.ask("tls authority")?.lines("")?.join("\n");
     fs::write(lab.scratch().path().join("ca.pem"), root)?;
-    check_alt_svc(&lab)?;
-    shell(&lab, &python)?;
-    check_browser(&lab)?;
-    check_fetches(&lab, &mut guest)?;
-    let said = shell(
-        &lab,
-        &ngtcp2("-n 300 --no-quic-dump --no-http-dump", "small"),
-    )?;
-    ensure!(
-        said.matches("[:status: 200]").count() == 300,
-        "multiplexing"
-    );
+    let mut results = vec![
+        ("Alt-Svc", check_alt_svc(&lab)),
+        ("aioquic", shell(&lab, &python).map(drop)),
+        ("Chromium", check_browser(&lab)),
+        ("multiplexing", check_multiplexing(&lab)),
+    ];
     for (name, options, counter) in CASES {
         if name == "retry" {
             shell(&lab, &format!("{python} flood"))?;
         }
-        let before = guest.ask("net quic")?.number("quic", counter)?;
-        let client = ngtcp2(&format!("-q --download=got {options}"), "large");
-        let said = shell(
-            &lab,
-            &format!("rm -f got/large; {client}; cmp got/large large"),
-        );
-        let report = guest.ask("net quic")?;
-        let fields = report.fields("quic")?;
-        ensure!(
-            said.is_ok() && report.number("quic", counter)? > before,
-            "{name}: {said:?} {fields:?}"
-        );
+        results.push((name, download(&lab, &mut guest, options, counter)));
     }
     let report = guest.ask("net quic")?;
-    println!("{:?}", report.fields("quic")?);
-    ensure!(
-        report.number("quic", "errors")? == 1,
-        "only the unknown authority is an error"
-    );
-    ensure!(report.number("http3", "protocol_errors")? == 0);
+    println!("{:?} {:?}", report.fields("quic")?, report.fields("http3")?);
+    results.push(("fetch", check_fetches(&lab, &mut guest)));
+    results.retain(|(_, result)| result.is_err());
+    ensure!(results.is_empty(), "{results:#?}");
+    ensure!(report.number("quic", "errors")? + report.number("http3", "protocol_errors")? == 0);
     guest.is_well()
+}
+
+fn check_multiplexing(lab: &Lab) -> anyhow::Result<()> {
+    let client = ngtcp2("-n 300 --no-quic-dump --no-http-dump", "small");
+    let count = shell(lab, &format!("{client} 2>&1 | grep -cF '[:status: 200]'"))?;
+    ensure!(count.trim() == "300", "{count} answers");
+    Ok(())
+}
+
+fn download(lab: &Lab, guest: &mut Guest, options: &str, counter: &str) -> anyhow::Result<()> {
+    let before = guest.ask("net quic")?.number("quic", counter)?;
+    let client = ngtcp2(&format!("-q --download=got {options}"), "large");
+    shell(
+        lab,
+        &format!("rm -f got/large; {client}; cmp got/large large"),
+    )?;
+    ensure!(
+        guest.ask("net quic")?.number("quic", counter)? > before,
+        "{counter} did not rise"
+    );
+    Ok(())
 }
 
 fn ngtcp2(options: &str, path: &str) -> String {
@@ -128,7 +134,7 @@ fn check_alt_svc(lab: &Lab) -> anyhow::Result<()> {
             &format!("curl -sS --cacert ca.pem --connect-to ::{GUEST}:{to} -D - -o index {url}"),
         )
     };
-    ensure!(curl(8443, "https://web.mesh:8443/small")?.contains("alt-svc: h3=\":8443\""));
+    ensure!(curl(8443, "https://web.mesh:8443/small")?.contains("Alt-Svc: h3=\":8443\""));
     ensure!(!curl(80, "http://rayos/")?.contains("Alt-Svc"));
     ensure!(curl(443, "https://rayos:4443/")?.contains("Alt-Svc: h3=\":4443\""));
     Ok(())

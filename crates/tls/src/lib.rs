@@ -10,6 +10,7 @@ extern crate alloc;
 mod authority;
 mod cache;
 mod certificate;
+mod cmac;
 mod config;
 mod connection;
 mod error;
@@ -22,6 +23,7 @@ mod tests;
 
 pub use authority::Authority;
 pub use certificate::{Certificate, Roots};
+pub use cmac::cmac;
 pub use config::{Alpn, Config, Role, is_server_name};
 pub use connection::{Buffers, Connection};
 pub use error::TlsError;

@@ -119,6 +119,19 @@ macro_rules! program {
     };
 }
 
+/// A module of the system's Python that tests need.
+macro_rules! python {
+    ($name:literal from $package:literal: $serves:literal) => {
+        Need {
+            probe: || {
+                let script = concat!("-cimport ", $name, " as it; print('is', it.__version__)");
+                version("/usr/bin/python3", script, "is ")
+            },
+            ..program! { $name from $package, Tests: $serves }
+        }
+    };
+}
+
 pub static NEEDS: &[Need] = &[
     Need {
         name: "Rust for bare metal",
@@ -248,6 +261,7 @@ pub static NEEDS: &[Need] = &[
     },
     program! { "gtlsclient" from "ngtcp2-client", Tests: "is an independent client of HTTP/3" },
     program! { "gtlsserver" from "ngtcp2-server", Tests: "is an independent server of HTTP/3" },
+    program! { "unbound" from "unbound", Tests: "answers DNS over TLS" },
     program! { "docker-registry" from "docker-registry", Tests: "holds images that the kernel pulls" },
     Need {
         name: "curl",
@@ -334,10 +348,11 @@ pub static NEEDS: &[Need] = &[
         },
         remedy: |system| system.packages(&["python3-grpcio", "python3-websockets"]),
     },
+    python! { "zeroconf" from "python3-zeroconf": "is an independent peer in multicast DNS" },
     Need {
         name: "pip",
-        purposes: &[Purpose::Benchmarks],
-        serves: "fetches Zig and Wasmtime for the benchmark of containers",
+        purposes: &[Purpose::Tests, Purpose::Benchmarks],
+        serves: "fetches aioquic for a test, and Zig and Wasmtime for a benchmark",
         probe: || version("pip", "--version", "pip "),
         remedy: |system| system.packages(&["python3-pip"]),
     },
@@ -357,19 +372,7 @@ pub static NEEDS: &[Need] = &[
         remedy: |system| system.packages(&["fio"]),
     },
     program! { "s3cmd" from "s3cmd", Tests: "is a client of distributed storage" },
-    Need {
-        name: "boto3",
-        purposes: &[Purpose::Tests],
-        serves: "is a client of distributed storage",
-        probe: || {
-            version(
-                "/usr/bin/python3",
-                "-cimport boto3; print('boto3', boto3.__version__)",
-                "boto3 ",
-            )
-        },
-        remedy: |system| system.packages(&["python3-boto3"]),
-    },
+    python! { "boto3" from "python3-boto3": "is a client of distributed storage" },
     program! { "cyclictest" from "rt-tests", Benchmarks: "measures the Linux guest's wake-up latency" },
     Need {
         name: "etcd",

@@ -23,8 +23,19 @@ pub enum Way {
     Proxy,
 }
 
-pub fn check(request: &Request<'_>, trusted: &HostNames) -> Result<Way, Foreign> {
-    let is_trusted = |name: &str| trusted.iter().any(|known| known.eq_ignore_ascii_case(name));
+/// Any host on the link can make `local_name` point elsewhere, so it is trusted no more than a proxy's.
+pub fn check(
+    request: &Request<'_>,
+    trusted: &HostNames,
+    local_name: Option<&str>,
+) -> Result<Way, Foreign> {
+    let is_trusted = |name: &str| {
+        trusted
+            .iter()
+            .map(|it| it.as_str())
+            .chain(local_name)
+            .any(|known| known.eq_ignore_ascii_case(name))
+    };
     // HTTP/1.0 needs no host, and no browser speaks it.
     let host = request.head.host.unwrap_or("localhost");
     let way = match name_of(host) {

@@ -57,6 +57,8 @@ pub struct Api {
     credentials: Credentials,
     /// Names of reverse proxies.
     hosts: HostNames,
+    /// The name that the node has in multicast DNS.
+    pub local_name: Option<alloc::string::String>,
     /// When a request can go on that waits because somebody guesses tokens.
     retry_at: Option<Instant>,
     /// Paths of subsystems.
@@ -87,6 +89,7 @@ impl Api {
         Self {
             credentials: Credentials::new(token),
             hosts,
+            local_name: None,
             retry_at: None,
             pages,
             workers,
@@ -187,7 +190,7 @@ impl Api {
     }
 
     fn check_origin(&mut self, request: &Request<'_>) -> Result<Way, Response> {
-        origin::check(request, &self.hosts).map_err(|foreign| {
+        origin::check(request, &self.hosts, self.local_name.as_deref()).map_err(|foreign| {
             self.counters.of_foreign_pages += 1;
             match foreign {
                 Foreign::Host => Response::error(Status::MISDIRECTED, FOREIGN_HOST),

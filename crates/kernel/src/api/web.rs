@@ -172,6 +172,10 @@ impl Subsystem for Web {
                     around.note(Level::Error, "http", format_args!("{reason}"));
                 }
                 self.renew_trust(now, network);
+                let local_name = network.mdns.responder().and_then(|it| it.claimed());
+                if self.api.local_name.as_deref() != local_name {
+                    self.api.local_name = local_name.map(Into::into);
+                }
                 let ports = (&mut around.machine as _, &mut *around.handlers);
                 network.with_sockets(now, ports, &self.ports, |streams, _| {
                     self.api.on_time(now);

@@ -10,6 +10,7 @@ use crate::base::log::Levels;
 use crate::base::membership::{self, Membership};
 use crate::base::memory_settings::{self, CompressionLevel, MemorySettings, parse_overcommit};
 use crate::base::service::ServiceSet;
+use crate::base::time_key::TimeKey;
 use crate::base::token::{self, Secret, Token};
 use crate::limits::{
     ALERT_SETTINGS_MAX, CONFIG_PROBLEMS_MAX, DNS_NAME_MAX, HOST_NAMES_MAX, LEASE_ADDRESSES_MAX,
@@ -54,6 +55,16 @@ pub enum AddressSource {
     Off,
 }
 
+/// The node's name in multicast DNS.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum LocalName {
+    Off,
+    /// `rayos`, or `node` with its number.
+    Usual,
+    /// Short enough for a number behind it.
+    Chosen(Text<48>),
+}
+
 pub type HostNames = Vec<Text<DNS_NAME_MAX>, HOST_NAMES_MAX>;
 /// Names or addresses of time servers; `None` leaves the choice to the DHCP server.
 pub type TimeServers = Option<Vec<Text<TIME_SERVER_NAME_MAX>, LEASE_ADDRESSES_MAX>>;
@@ -72,7 +83,12 @@ pub struct Config {
     pub gateway: Option<Ipv4Addr>,
     /// Name servers that are asked before those of a lease.
     pub dns: Vec<IpAddr, LEASE_ADDRESSES_MAX>,
+    /// The name in the certificates of the name servers, which are then asked only over TLS.
+    pub dns_tls: Option<Text<DNS_NAME_MAX>>,
+    pub local_name: LocalName,
     pub time_servers: TimeServers,
+    /// With one, only answers that prove it set the clock.
+    pub time_key: Option<TimeKey>,
     /// Services for measuring that are offered from the start.
     pub services: ServiceSet,
     /// Who shows it may change something by HTTP; without one nobody may.
@@ -130,7 +146,10 @@ impl Config {
             ip: AddressSource::Dhcp,
             gateway: None,
             dns: Vec::new(),
+            dns_tls: None,
+            local_name: LocalName::Usual,
             time_servers: None,
+            time_key: None,
             services: ServiceSet::NONE,
             token: None,
             hosts: Vec::new(),
@@ -194,6 +213,9 @@ impl Config {
             "ip" => self.ip = parse_address_source(value)?,
             "gateway" => self.gateway = parse_gateway(value)?,
             "dns" => self.dns = parse_name_servers(value)?,
+            "dns-tls" => self.dns_tls = parse_server_name(value)?,
+            "mdns" => self.local_name = parse_local_name(value)?,
+            "ntp-key" => self.time_key = Some(TimeKey::parse(value)?),
             "hosts" => self.hosts = parse_hosts(value)?,
             "ntp" => self.time_servers = parse_time_servers(value)?,
             "token" => self.token = Some(Token::parse(value)?),
@@ -400,6 +422,27 @@ fn parse_hosts(value: &str) -> Result<HostNames, &'static str> {
         }
     }
     Ok(hosts)
+}
+
+fn parse_server_name(value: &str) -> Result<Option<Text<DNS_NAME_MAX>>, &'static str> {
+    let names = parse_hosts(value).ok().filter(|it| it.len() <= 1);
+    Ok(names
+        .ok_or("must be off or the name in the server's certificate")?
+        .first()
+        .cloned())
+}
+
+fn parse_local_name(value: &str) -> Result<LocalName, &'static str> {
+    let label = Text::cut_from(value);
+    let is_part = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-';
+    match value {
+        "off" => Ok(LocalName::Off),
+        "on" => Ok(LocalName::Usual),
+        _ if !value.is_empty() && !label.is_cut() && value.bytes().all(is_part) => {
+            Ok(LocalName::Chosen(label))
+        }
+        _ => Err("must be on, off, or a name of up to 48 letters, digits and hyphens"),
+    }
 }
 
 fn parse_time_servers(value: &str) -> Result<TimeServers, &'static str> {

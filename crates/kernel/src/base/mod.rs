@@ -53,6 +53,7 @@ pub mod subject;
 pub mod sync;
 pub mod tenant;
 pub mod time;
+pub mod time_key;
 pub mod token;
 pub mod token_bucket;
 pub mod tpm;

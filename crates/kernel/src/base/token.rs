@@ -12,7 +12,13 @@ pub const TOKEN_BYTES_MIN: usize = 8;
 /// What stands in place of a secret wherever settings are shown.
 pub const HIDDEN: &str = "(hidden)";
 /// Settings whose values are secrets.
-const KEYS: [&str; 4] = ["token=", "tpm-owner=", "cluster-key=", "disk-key="];
+const KEYS: [&str; 5] = [
+    "token=",
+    "tpm-owner=",
+    "cluster-key=",
+    "disk-key=",
+    "ntp-key=",
+];
 /// Makes trying out tokens against a published fingerprint slower.
 const FINGERPRINT_ROUNDS: usize = 4096;
 

@@ -91,6 +91,8 @@ impl Facts {
             .map(String::from)
             .to_vec();
         names.extend(config.hosts.iter().map(|host| host.as_str().into()));
+        let responder = around.get::<Network>().mdns.responder();
+        names.extend(responder.and_then(|it| it.claimed()).map(String::from));
         names.extend(around.get::<Network>().addresses().map(|it| it.to_string()));
         names.retain(|name| is_server_name(name));
         Self {

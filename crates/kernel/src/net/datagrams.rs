@@ -41,13 +41,34 @@ impl Outlet<'_> {
         to: Endpoint,
         payload: &[u8],
     ) -> Result<(), SendError> {
+        self.send_datagram(socket, (source, None, HOP_LIMIT), to, payload)
+    }
+
+    /// The same on one interface, and with a hop limit.
+    pub fn send_udp_on(
+        &mut self,
+        socket: UdpSocket,
+        (interface, hop_limit): (usize, u8),
+        to: Endpoint,
+        payload: &[u8],
+    ) -> Result<(), SendError> {
+        self.send_datagram(socket, (None, Some(interface), hop_limit), to, payload)
+    }
+
+    fn send_datagram(
+        &mut self,
+        socket: UdpSocket,
+        (source, interface, hop_limit): (Option<IpAddr>, Option<usize>, u8),
+        to: Endpoint,
+        payload: &[u8],
+    ) -> Result<(), SendError> {
         let local = self.stack.udp.local(socket);
         let (tenant, address, port) = local.ok_or(SendError::Unreachable)?;
-        let leg = self.leg(tenant, source.or(address), to.address, None);
+        let leg = self.leg(tenant, source.or(address), to.address, interface);
         let leg = leg.ok_or(SendError::Unreachable)?;
         let content = Content {
             protocol: protocol::UDP,
-            hop_limit: HOP_LIMIT,
+            hop_limit,
             congestion: 0,
             bytes: UDP_HEADER_BYTES + payload.len(),
         };

@@ -1,7 +1,7 @@
 //! Interfaces with their addresses, counters and tenants.
 
 use super::address::{
-    ALL_NODES, ALL_SYSTEMS, Prefix, group_hardware, is_link_local, solicited_node,
+    ALL_NODES, ALL_SYSTEMS, MDNS_GROUP, Prefix, group_hardware, is_link_local, solicited_node,
 };
 use super::counters::InterfaceCounters;
 use super::routers::Router;
@@ -71,7 +71,9 @@ impl Interface {
     /// Is it one of the groups of hosts that the interface listens to?
     pub fn is_member(&self, group: IpAddr) -> bool {
         match group {
-            IpAddr::V4(group) => group == ALL_SYSTEMS || self.is_broadcast(group),
+            IpAddr::V4(group) => {
+                group == ALL_SYSTEMS || group == MDNS_GROUP || self.is_broadcast(group)
+            }
             IpAddr::V6(group) => {
                 let mut addresses = self.slaac.addresses();
                 group == ALL_NODES || addresses.any(|own| solicited_node(own.address) == group)
@@ -95,6 +97,7 @@ impl Interface {
         }
         let is_group = |group: IpAddr| group_hardware(group) == hardware;
         is_group(IpAddr::V4(ALL_SYSTEMS))
+            || is_group(IpAddr::V4(MDNS_GROUP))
             || is_group(IpAddr::V6(ALL_NODES))
             || self
                 .slaac

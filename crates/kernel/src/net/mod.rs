@@ -47,6 +47,7 @@ pub mod interface;
 pub mod ip;
 mod kept;
 mod links;
+pub mod mdns;
 pub mod neighbours;
 pub mod network;
 pub mod ntp;

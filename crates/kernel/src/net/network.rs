@@ -12,6 +12,7 @@ use super::directory::Directory;
 use super::fabric::Fabric;
 use super::inlet::Inlet;
 use super::interface::Medium;
+use super::mdns::Mdns;
 use super::outlet::Outlet;
 use super::ping::{PingId, PingRequest, PingView};
 use super::ports::Ports;
@@ -57,6 +58,7 @@ pub struct Network {
     pub(super) tcp: Box<Tcp>,
     pub tls: Box<Tls>,
     pub quic: Box<QuicSockets>,
+    pub mdns: Mdns,
     pub(super) dhcp: dhcp::Clients,
     services: Box<ServiceHost>,
     pub(super) dhcp_outputs: Box<dhcp::Outputs>,
@@ -87,6 +89,7 @@ impl Network {
             tcp: Box::new(Tcp::new(secret, setup.tcp_buffer_bytes)),
             tls: Box::new(Tls::new(setup.tcp_buffer_bytes)),
             quic: Box::new(QuicSockets::new(setup.secret, setup.memory_bytes)),
+            mdns: Mdns::default(),
             dhcp: dhcp::Clients::new(),
             services: Box::new(ServiceHost::new(setup.services)),
             dhcp_outputs: Box::new(dhcp::Outputs::new()),
@@ -211,6 +214,7 @@ impl Network {
             self.tcp.next_deadline(),
             self.tls.next_deadline(),
             self.quic.http3.quic.next_deadline(),
+            self.mdns.responder().and_then(|it| it.next_deadline()),
             self.fabric_deadline(),
             self.dhcp.next_deadline(),
             stack.neighbours.next_deadline(),

@@ -117,7 +117,7 @@ impl Slaac {
         self.solicitation = None;
     }
 
-    pub fn addresses(&self) -> impl Iterator<Item = &OwnAddress> {
+    pub fn addresses(&self) -> impl Iterator<Item = &OwnAddress> + Clone {
         self.addresses.iter()
     }
 

@@ -73,6 +73,7 @@ impl Subsystem for Network {
         self.tls.spare_bytes = around.spare_bytes();
         Network::step(self, now, &mut around.machine, &mut around.handlers);
         self.step_quic(around);
+        self.step_mdns(around);
         self.step_fabric(around);
         if let Some(conflict) = self.take_conflict() {
             around.note(Level::Warn, "net", format_args!("{conflict}"));
@@ -112,6 +113,9 @@ impl Subsystem for Network {
         self.tls.counters.visit(&[], visit);
         self.quic.http3.counters.visit(&[], visit);
         self.quic.http3.quic.shared.counters.visit(&[], visit);
+        if let Some(responder) = self.mdns.responder() {
+            responder.counters.visit(&[], visit);
+        }
         if let Some(fabric) = &self.fabric {
             fabric.visit_measurements(visit);
         }

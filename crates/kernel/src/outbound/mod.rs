@@ -22,6 +22,7 @@ use crate::net::dns::{Answer, Failure, HostLookup, Kind, LookupId, Name, Resolve
 use crate::net::http::{Fetch, FetchAround, Posted, Url};
 use crate::net::ntp::{self, TimeKeeper};
 use crate::net::stream::Streams;
+use crate::net::tls::Protection;
 use crate::subsystem::Reply;
 use alloc::boxed::Box;
 use alloc::string::String;
@@ -74,9 +75,13 @@ impl Outbound {
 
     /// `seed` is something that nobody can guess.
     pub fn new(seed: u64, boot: &BootView) -> Self {
+        let mut resolver = Resolver::new(seed);
+        if let Some(name) = &boot.config.dns_tls {
+            resolver.protection = Protection::Tls(name.as_str().into());
+        }
         Self {
             time: TimeKeeper::new(seed.rotate_left(32), boot),
-            resolver: Resolver::new(seed),
+            resolver,
             searches: Vec::new(),
             questions: Vec::new(),
             fetches: Table::default(),

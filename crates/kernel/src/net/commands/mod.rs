@@ -3,6 +3,7 @@
 pub mod dhcp;
 pub mod firewall;
 pub mod interfaces;
+pub mod mdns;
 pub mod quic;
 pub mod services;
 pub mod sockets;
@@ -16,6 +17,7 @@ pub const ROWS: &[Rows] = &[
     services::ROWS,
     sockets::ROWS,
     quic::ROWS,
+    mdns::ROWS,
     super::fabric::commands::network::ROWS,
     super::fabric::commands::netio::ROWS,
 ];

@@ -1,4 +1,4 @@
-//! One query: tries the servers in turn, by TCP if truncated.
+//! One query: tries the servers in turn, by TCP if truncated, or only by TLS (RFC 7858).
 
 use super::message::{self, BadReply, Reply};
 use super::name::Name;
@@ -10,9 +10,11 @@ use crate::limits::DNS_MESSAGE_MAX;
 use crate::net::datagram_sockets::{Datagrams, SocketId};
 use crate::net::packet::Endpoint;
 use crate::net::stream::{StreamId, StreamState, Streams};
+use crate::net::tls::{Alpn, Protection};
 use core::net::IpAddr;
 
 const PORT: u16 = 53;
+const TLS_PORT: u16 = 853;
 /// How long one server has for one datagram.
 const TRY_TIME: Duration = Duration::from_secs(2);
 const STREAM_TIME: Duration = Duration::from_secs(4);
@@ -38,6 +40,7 @@ enum Way {
 pub struct Around<'a> {
     pub now: Instant,
     pub servers: &'a [IpAddr],
+    pub protection: &'a Protection,
     pub datagrams: &'a mut dyn Datagrams,
     pub streams: &'a mut dyn Streams,
     pub counters: &'a mut DnsCounters,
@@ -147,6 +150,11 @@ impl Exchange {
         around.counters.retries += u64::from(self.tries > 1);
         // A random id and a random port for every try: both must be guessed to forge a reply.
         self.id = around.prng.next_u64() as u16;
+        if *around.protection != Protection::None {
+            around.counters.queries_sent += 1;
+            self.become_stream(around);
+            return Ok(());
+        }
         let socket = around.datagrams.open().ok_or(Failure::Full)?;
         let query = message::query(self.id, &self.name, self.kind);
         let to = endpoint(server);
@@ -183,8 +191,18 @@ impl Exchange {
 
     fn become_stream(&mut self, around: &mut Around<'_>) {
         self.leave(around);
-        let server = self.server.map(endpoint);
-        let stream = server.and_then(|server| around.streams.connect(server).ok());
+        let port = if *around.protection == Protection::None {
+            PORT
+        } else {
+            TLS_PORT
+        };
+        let server = self.server.map(|address| Endpoint { address, port });
+        let stream = server.and_then(|it| {
+            around
+                .streams
+                .connect_with(it, around.protection, Alpn::None)
+                .ok()
+        });
         if let Some(id) = stream {
             around.counters.by_tcp += 1;
             self.message.clear();
@@ -218,12 +236,17 @@ impl Exchange {
                 has_asked: true,
             };
         }
-        let arrived = around.streams.readable(id);
         let room = self.message.capacity() - self.message.len();
-        let taken = arrived.len().min(room);
-        let kept = self.message.extend_from_slice(&arrived[..taken]);
-        crate::invariant!(kept.is_ok(), "a reply outgrew the room that was checked");
-        around.streams.consume(id, taken);
+        let mut taken = 0;
+        // TLS shows one record at a time.
+        while let count @ 1.. = around.streams.readable(id).len().min(room - taken) {
+            let kept = self
+                .message
+                .extend_from_slice(&around.streams.readable(id)[..count]);
+            crate::invariant!(kept.is_ok(), "a reply outgrew the room that was checked");
+            around.streams.consume(id, count);
+            taken += count;
+        }
         match self.whole_message() {
             Some(Ok(Reply::Truncated) | Err(BadReply::Malformed)) => Some(Reply::Refused),
             Some(Ok(reply)) => Some(reply),

@@ -317,13 +317,13 @@ impl Record<'_> {
 }
 
 /// Walks through a message; every step may find its end.
-struct Reader<'a> {
-    bytes: &'a [u8],
-    at: usize,
+pub struct Reader<'a> {
+    pub bytes: &'a [u8],
+    pub at: usize,
 }
 
 impl<'a> Reader<'a> {
-    fn take(&mut self, count: usize) -> Result<&'a [u8], BadReply> {
+    pub fn take(&mut self, count: usize) -> Result<&'a [u8], BadReply> {
         let end = self.at.checked_add(count).ok_or(BadReply::Malformed)?;
         let taken = self.bytes.get(self.at..end).ok_or(BadReply::Malformed)?;
         self.at = end;
@@ -338,16 +338,16 @@ impl<'a> Reader<'a> {
         Ok(self.take(1)?[0])
     }
 
-    fn word(&mut self) -> Result<u16, BadReply> {
+    pub fn word(&mut self) -> Result<u16, BadReply> {
         Ok(u16::from(self.byte()?) << 8 | u16::from(self.byte()?))
     }
 
-    fn long(&mut self) -> Result<u32, BadReply> {
+    pub fn long(&mut self) -> Result<u32, BadReply> {
         Ok(u32::from(self.word()?) << 16 | u32::from(self.word()?))
     }
 
     /// A name, which may go on elsewhere; each jump must lead further back than the last.
-    fn name(&mut self) -> Result<Name, BadReply> {
+    pub fn name(&mut self) -> Result<Name, BadReply> {
         let mut name = Name::root();
         let mut limit = self.at;
         let mut behind = None;

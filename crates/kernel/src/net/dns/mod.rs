@@ -3,7 +3,7 @@
 mod cache;
 mod exchange;
 mod host_lookup;
-mod message;
+pub(super) mod message;
 mod name;
 mod resolver;
 #[cfg(test)]

@@ -14,6 +14,7 @@ use crate::base::time::{Duration, Instant};
 use crate::limits::DNS_LOOKUPS_MAX;
 use crate::net::datagram_sockets::Datagrams;
 use crate::net::stream::Streams;
+use crate::net::tls::Protection;
 use alloc::vec::Vec;
 use core::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -45,6 +46,8 @@ struct Lookup {
 }
 
 pub struct Resolver {
+    /// With TLS, nothing is ever asked without it.
+    pub protection: Protection,
     lookups: Vec<Lookup>,
     high_water: usize,
     refused: u64,
@@ -59,6 +62,7 @@ impl Resolver {
         let mut lookups = Vec::with_capacity(DNS_LOOKUPS_MAX);
         lookups.resize_with(DNS_LOOKUPS_MAX, Lookup::free);
         Self {
+            protection: Protection::None,
             lookups,
             high_water: 0,
             refused: 0,
@@ -117,6 +121,7 @@ impl Resolver {
         lookup.exchange.leave(&mut Around {
             now: Instant::ZERO,
             servers: &[],
+            protection: &self.protection,
             datagrams,
             streams,
             counters: &mut self.counters,
@@ -137,6 +142,7 @@ impl Resolver {
         let mut around = Around {
             now,
             servers,
+            protection: &self.protection,
             datagrams,
             streams,
             counters: &mut self.counters,

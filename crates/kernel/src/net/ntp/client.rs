@@ -9,6 +9,7 @@ use crate::base::config::TimeServers;
 use crate::base::fixed::Vec;
 use crate::base::prng::Prng;
 use crate::base::time::{Duration, Instant};
+use crate::base::time_key::TimeKey;
 use crate::base::wall_time::WallTime;
 use crate::limits::LEASE_ADDRESSES_MAX;
 use crate::net::datagram_sockets::{Datagrams, SocketId};
@@ -50,6 +51,7 @@ pub enum Progress {
     NoServer,
     Asking,
     Synchronized,
+    Authenticated,
     NameFailed(Failure),
     NotSent(IpAddr),
     NoReply(IpAddr),
@@ -62,6 +64,7 @@ impl fmt::Display for Progress {
             Self::NoServer => f.write_str("no server; boot with ntp=SERVER"),
             Self::Asking => f.write_str("waiting for a reply"),
             Self::Synchronized => f.write_str("synchronized"),
+            Self::Authenticated => f.write_str("synchronized, authenticated"),
             Self::NameFailed(failure) => write!(f, "{failure}"),
             Self::NotSent(server) => write!(f, "{server} cannot be reached"),
             Self::NoReply(server) => write!(f, "{server} does not answer"),
@@ -69,6 +72,9 @@ impl fmt::Display for Progress {
                 write!(f, "{server} wants to be asked less often")
             }
             Self::Refused(server, BadReply::Denied) => write!(f, "{server} refuses to answer"),
+            Self::Refused(server, BadReply::Unauthentic) => {
+                write!(f, "{server} does not have the key")
+            }
             Self::Refused(server, _) => write!(f, "{server} is not synchronized"),
         }
     }
@@ -86,6 +92,9 @@ enum Phase {
 }
 
 pub struct Client {
+    pub key: Option<TimeKey>,
+    /// The question was answered without the proof; the true answer may still come.
+    has_forgery: bool,
     chosen: TimeServers,
     phase: Phase,
     has_server: bool,
@@ -101,6 +110,8 @@ pub struct Client {
 impl Client {
     pub fn new(seed: u64, chosen: TimeServers) -> Self {
         Self {
+            key: None,
+            has_forgery: false,
             chosen,
             phase: Phase::Resting,
             has_server: false,
@@ -201,7 +212,9 @@ impl Client {
             address: server,
             port: PORT,
         };
-        if !around.datagrams.send(socket, to, &message::request(cookie)) {
+        self.has_forgery = false;
+        let request = message::signed(&message::request(cookie), self.key.as_ref());
+        if !around.datagrams.send(socket, to, &request) {
             around.datagrams.close(socket);
             return self.rest(around.now, SOON, Progress::NotSent(server));
         }
@@ -228,9 +241,12 @@ impl Client {
         for _ in 0..REPLIES_A_STEP {
             let has_come = around.datagrams.receive(socket, &mut |from, bytes| {
                 if from.address == server && from.port == PORT {
-                    reply = message::parse(bytes, cookie);
+                    reply = message::parse_signed(bytes, cookie, self.key.as_ref());
                 }
             });
+            if reply == Err(BadReply::Unauthentic) {
+                (self.has_forgery, reply) = (true, Err(BadReply::Foreign));
+            }
             if !has_come || reply != Err(BadReply::Foreign) {
                 break;
             }
@@ -242,13 +258,20 @@ impl Client {
         match reply {
             Ok(reply) => {
                 self.interval = INTERVAL_LEAST;
-                self.rest(around.now, INTERVAL_MOST, Progress::Synchronized);
+                let progress = self
+                    .key
+                    .as_ref()
+                    .map_or(Progress::Synchronized, |_| Progress::Authenticated);
+                self.rest(around.now, INTERVAL_MOST, progress);
                 // The way takes as long there as back, as far as anybody knows.
                 let away = around.now.since(since).as_nanos();
                 let held = reply.sent.as_nanos() - reply.received.as_nanos();
                 let way_back = Duration::from_nanos(away.saturating_sub(held) / 2);
                 let time = reply.sent + way_back;
                 return Some(Sample { server, time });
+            }
+            Err(BadReply::Foreign) if self.has_forgery => {
+                self.fail(around.now, Progress::Refused(server, BadReply::Unauthentic))
             }
             Err(BadReply::Foreign) => self.fail(around.now, Progress::NoReply(server)),
             Err(bad) => {

@@ -1,7 +1,10 @@
 //! Writes and parses NTP messages (RFC 5905, 7.3).
 
 use crate::base::time::Duration;
+use crate::base::time_key::TimeKey;
 use crate::base::wall_time::WallTime;
+use alloc::vec::Vec;
+use rayos_tls::quic::Secret;
 
 pub const MESSAGE_BYTES: usize = 48;
 const VERSION: u8 = 4;
@@ -36,6 +39,8 @@ pub enum BadReply {
     TooOften,
     /// The server does not want to be asked at all.
     Denied,
+    /// It does not prove our key.
+    Unauthentic,
 }
 
 /// A question. Where its time would stand there is a random number, which the answer must
@@ -45,6 +50,26 @@ pub fn request(cookie: u64) -> [u8; MESSAGE_BYTES] {
     message[0] = VERSION << 3 | CLIENT;
     message[40..].copy_from_slice(&cookie.to_be_bytes());
     message
+}
+
+/// A message with the key's number and its proof behind it (RFC 8573).
+pub fn signed(message: &[u8; MESSAGE_BYTES], key: Option<&TimeKey>) -> Vec<u8> {
+    let mut bytes = message.to_vec();
+    if let Some(key) = key {
+        bytes.extend(key.id.to_be_bytes());
+        bytes.extend(rayos_tls::cmac(&key.bytes, message.as_chunks().0));
+    }
+    bytes
+}
+
+/// With a key, not even a refusal counts without its proof.
+pub fn parse_signed(bytes: &[u8], cookie: u64, key: Option<&TimeKey>) -> Result<Reply, BadReply> {
+    let is_authentic = |message| key.is_none() || Secret::is_same(&signed(message, key), bytes);
+    match parse(bytes, cookie) {
+        Err(BadReply::Foreign) => Err(BadReply::Foreign),
+        parsed if bytes.first_chunk().is_some_and(is_authentic) => parsed,
+        _ => Err(BadReply::Unauthentic),
+    }
 }
 
 pub fn parse(bytes: &[u8], cookie: u64) -> Result<Reply, BadReply> {

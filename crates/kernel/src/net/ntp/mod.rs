@@ -23,12 +23,14 @@ impl TimeKeeper {
     /// `seed` is something that nobody can guess.
     pub fn new(seed: u64, boot: &BootView) -> Self {
         let mut clock = WallClock::default();
+        let mut client = Client::new(seed, boot.config.time_servers.clone());
+        client.key.clone_from(&boot.config.time_key);
         Self {
             news: boot
                 .rtc
                 .map(|(at, time)| clock.set(at, time, TimeSource::Rtc)),
             clock,
-            client: Client::new(seed, boot.config.time_servers.clone()),
+            client,
         }
     }
 

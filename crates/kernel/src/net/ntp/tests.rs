@@ -2,6 +2,7 @@
 
 use super::client::{Around, Client, Progress, Sample};
 use super::message::tests::reply;
+use super::message::{BadReply, signed};
 use crate::base::config::Config;
 use crate::base::time::{Duration, Instant};
 use crate::base::wall_time::WallTime;
@@ -57,8 +58,11 @@ impl Rig {
         loop {
             assert_eq!(self.step(), None);
             if let Some((socket, to, bytes)) = self.wire.sent.pop_front() {
-                assert_eq!((to.port, bytes.len()), (123, 48));
-                let cookie = u64::from_be_bytes(*bytes.last_chunk().unwrap());
+                assert_eq!(
+                    (to.port, bytes.len()),
+                    (123, if self.client.key.is_some() { 68 } else { 48 })
+                );
+                let cookie = u64::from_be_bytes(*bytes[..48].last_chunk().unwrap());
                 return ((socket, to.address, cookie), self.now.since(start));
             }
             self.now = self.client.next_deadline().unwrap().max(self.now);
@@ -159,4 +163,37 @@ fn without_a_server_nothing_is_asked_and_nobody_is_woken() {
         assert_eq!(rig.client.next_deadline(), None);
         assert_eq!(rig.client.progress(), Progress::NoServer);
     }
+}
+
+#[test]
+fn with_a_key_only_answers_that_prove_it_count() {
+    let key =
+        |id, digit: &str| Config::parse(&format!("ntp-key={id}:{}", digit.repeat(32))).time_key;
+    let mut rig = Rig::new("", &[FIRST]);
+    rig.client.key = key(7, "a");
+    let (question, _) = rig.next_question();
+    let mut refusal = reply(question.2, TIME);
+    refusal[1] = 0;
+    for other in [None, key(7, "b"), key(8, "a")] {
+        for message in [reply(question.2, TIME), refusal] {
+            assert_eq!(
+                rig.answer(question, &signed(&message, other.as_ref())),
+                None
+            );
+        }
+    }
+    rig.now = rig.client.next_deadline().unwrap();
+    rig.step();
+    assert_eq!(
+        rig.client.progress(),
+        Progress::Refused(FIRST.into(), BadReply::Unauthentic)
+    );
+    let (question, _) = rig.next_question();
+    let good = reply(question.2, TIME);
+    assert_eq!(rig.answer(question, &good), None);
+    assert!(
+        rig.answer(question, &signed(&good, key(7, "a").as_ref()))
+            .is_some()
+    );
+    assert_eq!(rig.client.progress(), Progress::Authenticated);
 }

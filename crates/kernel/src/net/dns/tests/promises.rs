@@ -237,3 +237,13 @@ fn some_questions_need_no_server() {
     let id = rig.ask(X, Kind::A);
     assert_eq!(rig.result(id), Some(Err(Failure::NoServer)));
 }
+
+#[test]
+fn with_tls_nothing_is_asked_without_it() {
+    let mut rig = Rig::new();
+    rig.resolver.protection = crate::net::tls::Protection::Tls("dns.test".into());
+    // Streams in memory have no TLS.
+    let id = rig.ask("example.com", Kind::A);
+    assert!(rig.resolver.answer(id).is_some_and(Result::is_err));
+    assert_eq!((rig.wire.sent.len(), rig.streams.in_use()), (0, 0));
+}

@@ -1,0 +1,302 @@
+//! Multicast DNS (RFC 6762): claims `NAME.local` on the links of the node, and answers for it.
+//!
+//! A node without a name of its own choice says nothing until somebody asks for the usual one.
+//! Invariants: no answer is given before three probes went unanswered; a link gets at most one multicast answer a
+//! second, or four while others probe.
+
+mod message;
+#[cfg(test)]
+mod tests;
+mod turn;
+
+pub use turn::Mdns;
+
+use self::message::{Heard, Record, TTL_SECS, record};
+use super::dns::{Kind, Name, Question, Verdict};
+use crate::base::prng::Prng;
+use crate::base::time::{Duration, Instant};
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::net::IpAddr;
+
+pub const PORT: u16 = 5353;
+const PROBES: u8 = 3;
+const ANNOUNCEMENTS: u8 = 2;
+const PROBE_PAUSE: Duration = Duration::from_millis(250);
+const SECOND: Duration = Duration::from_secs(1);
+/// After so many conflicts in a row, each attempt waits longer (8.1).
+const HASTY_CONFLICTS: u32 = 15;
+const SLOW_PAUSE: Duration = Duration::from_secs(5);
+/// For ordinary resolvers, which would not hear of a change (6.7).
+const LEGACY_TTL_SECS: u32 = 10;
+
+counters! {
+    /// What multicast DNS has done.
+    pub struct Counters: "mdns" {
+        /// Probes for the node's name.
+        probes,
+        /// Answers and announcements of the node's name.
+        answers,
+        /// Times that another host had the name.
+        conflicts,
+        /// Messages that could not be read.
+        malformed,
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum State {
+    Silent,
+    /// With the probes that were sent, and the time of the next step.
+    Probing(u8, Instant),
+    /// The same for announcements.
+    Claimed(u8, Instant),
+}
+
+struct Link {
+    interface: usize,
+    addresses: Vec<IpAddr>,
+    answered_at: Option<Instant>,
+    answer_at: Option<Instant>,
+}
+
+impl Link {
+    fn records(&self) -> Vec<Record> {
+        let mut records: Vec<_> = self.addresses.iter().map(record).collect();
+        records.sort();
+        records
+    }
+}
+
+pub struct Responder {
+    pub name: Name,
+    pub state: State,
+    pub counters: Counters,
+    /// The first label of the name that was wanted, and the number behind it now; 1 is not written.
+    label: String,
+    number: u32,
+    conflicts_in_a_row: u32,
+    links: Vec<Link>,
+    prng: Prng,
+}
+
+impl Responder {
+    /// An eager one claims its name as soon as it has an address.
+    pub fn new(label: &str, is_eager: bool, seed: u64) -> Self {
+        Self {
+            name: Name::parse(&format!("{label}.local")).unwrap_or(Name::root()),
+            state: if is_eager {
+                State::Probing(0, Instant::ZERO)
+            } else {
+                State::Silent
+            },
+            counters: Counters::default(),
+            label: label.to_ascii_lowercase(),
+            number: 1,
+            conflicts_in_a_row: 0,
+            links: Vec::new(),
+            prng: Prng::new(seed),
+        }
+    }
+
+    /// The name, while it is ours.
+    pub fn claimed(&self) -> Option<&str> {
+        matches!(self.state, State::Claimed(..)).then(|| self.name.as_str())
+    }
+
+    /// All addresses, in the order of their interfaces. A change may mean another network, so it probes again.
+    pub fn set_addresses(
+        &mut self,
+        now: Instant,
+        all: impl Iterator<Item = (usize, IpAddr)> + Clone,
+    ) {
+        let known = self
+            .links
+            .iter()
+            .flat_map(|link| link.addresses.iter().map(|it| (link.interface, *it)));
+        if known.eq(all.clone()) {
+            return;
+        }
+        self.links.clear();
+        for (interface, address) in all {
+            match self.links.last_mut().filter(|it| it.interface == interface) {
+                Some(link) => link.addresses.push(address),
+                None => self.links.push(Link {
+                    interface,
+                    addresses: [address].into(),
+                    answered_at: None,
+                    answer_at: None,
+                }),
+            }
+        }
+        if self.state != State::Silent {
+            self.become_probing(now);
+        }
+    }
+
+    fn become_probing(&mut self, earliest: Instant) {
+        let pause = match self.conflicts_in_a_row < HASTY_CONFLICTS {
+            true => Duration::from_nanos(self.prng.below(PROBE_PAUSE.as_nanos())),
+            false => SLOW_PAUSE,
+        };
+        self.state = State::Probing(0, earliest + pause);
+        self.links.iter_mut().for_each(|it| it.answer_at = None);
+    }
+
+    /// Returns the reply for the sender alone, if it gets one.
+    pub fn receive(
+        &mut self,
+        now: Instant,
+        (interface, port): (usize, u16),
+        bytes: &[u8],
+    ) -> Option<Vec<u8>> {
+        let index = self.links.iter().position(|it| it.interface == interface)?;
+        let Ok(mut heard) = message::parse(bytes, &self.name, &self.label) else {
+            self.counters.malformed += 1;
+            return None;
+        };
+        heard.proposed.sort();
+        match (self.state, heard.is_reply) {
+            (State::Silent, false) if heard.asks_for_kin => self.become_probing(now),
+            (State::Silent, _) => {}
+            (_, true) if port == PORT && self.is_contested(&heard) => self.on_conflict(now),
+            // Of two that probe at once, the one with the lower address waits (8.2).
+            (State::Probing(..), false) if heard.proposed > self.links[index].records() => {
+                self.become_probing(now + SECOND)
+            }
+            (State::Claimed(..), false) if !heard.asked.is_empty() && port == PORT => {
+                return self.on_query(now, index, &heard);
+            }
+            (State::Claimed(..), false) => return self.on_legacy_query(index, bytes, &heard),
+            _ => {}
+        }
+        None
+    }
+
+    fn is_contested(&self, heard: &Heard) -> bool {
+        let own: Vec<_> = self.links.iter().flat_map(Link::records).collect();
+        let is_probing = matches!(self.state, State::Probing(..));
+        let is_rival = |kind| is_probing || own.iter().any(|it| it.0 == kind);
+        heard
+            .records
+            .iter()
+            .any(|(it, ttl_secs)| *ttl_secs > 0 && is_rival(it.0) && !own.contains(it))
+    }
+
+    /// A name that was ours is probed for again; one that is not yet is given up (9).
+    fn on_conflict(&mut self, now: Instant) {
+        match self.state {
+            // It may be the echo of the conflict that led here.
+            State::Probing(0, _) => return,
+            State::Probing(..) => {
+                self.number = self.number.saturating_add(1);
+                let name = Name::parse(&format!("{}-{}.local", self.label, self.number));
+                self.name = name.unwrap_or(Name::root());
+            }
+            State::Silent | State::Claimed(..) => {}
+        }
+        self.counters.conflicts += 1;
+        self.conflicts_in_a_row = self.conflicts_in_a_row.saturating_add(1);
+        self.become_probing(now);
+    }
+
+    fn on_query(&mut self, now: Instant, index: usize, heard: &Heard) -> Option<Vec<u8>> {
+        let link = &mut self.links[index];
+        let records = link.records();
+        let is_known = |own: &Record| {
+            heard
+                .records
+                .iter()
+                .any(|(it, ttl_secs)| it == own && *ttl_secs >= TTL_SECS / 2)
+        };
+        let knows_all = |kind: &u16| {
+            let mut asked = records.iter().filter(|it| it.0 == *kind).peekable();
+            asked.peek().is_some() && asked.all(is_known)
+        };
+        if heard.asked.iter().all(knows_all) {
+            return None;
+        }
+        let pause = if heard.proposed.is_empty() {
+            SECOND
+        } else {
+            PROBE_PAUSE
+        };
+        let at = link.answered_at.map_or(now, |last| now.max(last + pause));
+        link.answer_at = Some(link.answer_at.map_or(at, |it| it.min(at)));
+        let is_answered_alone = heard.wants_unicast && at > now;
+        self.counters.answers += u64::from(is_answered_alone);
+        is_answered_alone.then(|| message::answer(&self.name, &records))
+    }
+
+    fn on_legacy_query(&mut self, index: usize, bytes: &[u8], heard: &Heard) -> Option<Vec<u8>> {
+        let question = Question::parse(bytes).filter(|it| it.name == self.name)?;
+        let (addresses, wants_ipv6) = (
+            &self.links[index].addresses,
+            heard.asked == [Kind::Aaaa.number()],
+        );
+        let address = *addresses
+            .iter()
+            .find(|it| it.is_ipv6() == wants_ipv6)
+            .or(addresses.first())?;
+        self.counters.answers += 1;
+        Some(question.reply(Verdict::Address {
+            address,
+            ttl_secs: LEGACY_TTL_SECS,
+        }))
+    }
+
+    /// `send` multicasts on an interface.
+    pub fn step(&mut self, now: Instant, send: &mut dyn FnMut(usize, &[u8])) {
+        if self.next_deadline().is_none_or(|at| at > now) {
+            return;
+        }
+        match self.state {
+            State::Probing(sent @ ..PROBES, _) => {
+                for link in &self.links {
+                    self.counters.probes += 1;
+                    send(link.interface, &message::probe(&self.name, &link.records()));
+                }
+                self.state = State::Probing(sent + 1, now + PROBE_PAUSE);
+            }
+            State::Probing(..) => {
+                (self.state, self.conflicts_in_a_row) = (State::Claimed(0, now), 0)
+            }
+            State::Silent | State::Claimed(..) => {}
+        }
+        if let State::Claimed(sent @ ..ANNOUNCEMENTS, at) = self.state
+            && at <= now
+        {
+            self.links
+                .iter_mut()
+                .for_each(|it| it.answer_at = Some(now));
+            self.state = State::Claimed(sent + 1, now + SECOND);
+        }
+        for link in &mut self.links {
+            if link.answer_at.take_if(|at| *at <= now).is_some() {
+                link.answered_at = Some(now);
+                self.counters.answers += 1;
+                send(
+                    link.interface,
+                    &message::answer(&self.name, &link.records()),
+                );
+            }
+        }
+    }
+
+    pub fn next_deadline(&self) -> Option<Instant> {
+        let own = match self.state {
+            State::Probing(_, at) | State::Claimed(..ANNOUNCEMENTS, at)
+                if !self.links.is_empty() =>
+            {
+                Some(at)
+            }
+            _ => None,
+        };
+        self.links
+            .iter()
+            .filter_map(|it| it.answer_at)
+            .chain(own)
+            .min()
+    }
+}
