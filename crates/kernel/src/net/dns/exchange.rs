@@ -1,4 +1,4 @@
-//! One query: tries the servers in turn, by TCP if truncated, or only by TLS (RFC 7858).
+//! One query: tries the servers in turn, by UDP, TCP or TLS (RFC 7858).
 
 use super::message::{self, BadReply, Reply};
 use super::name::Name;

@@ -1,4 +1,4 @@
-//! Tells clients that came over TLS that HTTP/3 is at the same port of UDP (RFC 7838).
+//! Tells clients that came over TLS where HTTP/3 is (RFC 7838).
 
 use crate::base::fixed::Text;
 

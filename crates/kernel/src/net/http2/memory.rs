@@ -1,4 +1,4 @@
-//! The memory of all HTTP/2 or all QUIC connections, and how much of it one peer may have.
+//! The memory of HTTP/2 or QUIC, and how much of it one peer may have.
 //!
 //! A receive window counts from the moment it is offered, so data that a peer may send always has room.
 //! Invariant: `used` is the sum of all accounts, and at most `limit`.

@@ -1,4 +1,4 @@
-//! The streams with one direction: settings, and those of QPACK (RFC 9114, 6.2).
+//! The control stream, and those of QPACK (RFC 9114, 6.2).
 
 use super::HTTP3_HEADER_BYTES_MAX;
 use super::frame::{self, Part, Reader};

@@ -1,4 +1,4 @@
-//! What a multicast DNS message says about one name, and our own messages (RFC 6762, 18).
+//! Reads and writes the messages of multicast DNS (RFC 6762, 18).
 
 use crate::net::dns::message::{BadReply, Reader};
 use crate::net::dns::{Kind, Name};

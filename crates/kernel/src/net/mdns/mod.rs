@@ -1,4 +1,4 @@
-//! Multicast DNS (RFC 6762): claims `NAME.local` on the links of the node, and answers for it.
+//! Multicast DNS (RFC 6762): claims `NAME.local`, and answers for it.
 //!
 //! A node without a name of its own choice says nothing until somebody asks for the usual one.
 //! Invariants: no answer is given before three probes went unanswered; a link gets at most one multicast answer a

@@ -1,4 +1,4 @@
-//! Datagrams that belong to no connection: new clients, Retry, other versions, and resets (RFC 9000, 6, 8.1 and 10.3).
+//! Datagrams of no connection: new clients, Retry, versions and resets.
 //!
 //! Invariant: a reply without a connection is shorter than the datagram that caused it.
 

@@ -1,4 +1,4 @@
-//! QUIC version 1 (RFC 9000 to 9002): the table of connections, as servers and as clients.
+//! QUIC version 1 (RFC 9000 to 9002): the table of connections.
 //!
 //! It is given datagrams and the time, and hands out datagrams and the jobs of handshakes. It allocates nothing before
 //! the first packet. A connection is looked at only when something has happened to it.

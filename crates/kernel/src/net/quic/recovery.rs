@@ -1,4 +1,4 @@
-//! Finds lost packets and decides how fast to send (RFC 9002), with the CUBIC of our TCP.
+//! Finds lost packets and decides how fast to send (RFC 9002).
 
 use super::connection::{Connection, LEVELS};
 use super::frame::{Ack, Fault};

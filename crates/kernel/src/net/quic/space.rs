@@ -1,4 +1,4 @@
-//! The packets of one level: their keys, which have arrived, and which are on their way (RFC 9000, 12.3 and 13).
+//! The keys and packets of one level (RFC 9000, 12.3 and 13).
 
 use super::buffers::{Inbox, Outbox, Ranges};
 use super::frame;

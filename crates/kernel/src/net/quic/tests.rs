@@ -1,4 +1,4 @@
-//! Packets against the examples of RFC 9001, and what other tests need of the inside.
+//! Examples of RFC 9001, and what other tests need of the inside.
 
 use super::buffers::Ranges;
 use super::wire::{Header, NewHeader, Unmasked};

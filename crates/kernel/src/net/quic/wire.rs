@@ -1,4 +1,4 @@
-//! Integers, connection ids and packet headers (RFC 9000, 16 and 17), and their protection (RFC 9001, 5).
+//! Integers, connection ids and packet headers (RFC 9000, 16 and 17).
 
 use alloc::vec::Vec;
 use rayos_tls::quic::{HeaderKey, Level, PacketKey, TAG_BYTES, retry_tag};

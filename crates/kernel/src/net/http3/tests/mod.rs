@@ -1,4 +1,4 @@
-//! A client and a server on a link that loses, repeats, reorders and damages datagrams.
+//! A client and a server on a link that loses and damages datagrams.
 
 mod attacks;
 mod transfers;

@@ -1,4 +1,4 @@
-//! The frames of streams: those that arrive, those to send, and what became of them.
+//! The frames of streams: received, sent, delivered and lost.
 
 use super::{BUFFER_LARGEST, ONE_WAY, Stream, StreamTable, Writing};
 use crate::net::http2::memory::Purpose;
