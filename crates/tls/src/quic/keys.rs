@@ -7,9 +7,8 @@ use aes_gcm::aes::cipher::BlockCipherEncrypt;
 use aes_gcm::aes::{Aes128, Aes256};
 use aes_gcm::{Aes128Gcm, Aes256Gcm};
 use alloc::boxed::Box;
-use chacha20::ChaCha20;
-use chacha20::cipher::{KeyIvInit, StreamCipher, StreamCipherSeek};
 use chacha20poly1305::ChaCha20Poly1305;
+use core::hint::black_box;
 use hmac::{Hmac, Mac};
 use rustls::CipherSuite;
 use rustls::crypto::tls13::{HkdfExpander, OkmBlock};
@@ -94,19 +93,31 @@ impl HeaderKey {
         match &self.0 {
             Mask::Aes128(cipher) => cipher.encrypt_block(&mut block),
             Mask::Aes256(cipher) => cipher.encrypt_block(&mut block),
-            Mask::ChaCha(key) => {
-                let [a, b, c, d, nonce @ ..] = *sample;
-                let mut cipher = ChaCha20::new(key.into(), &nonce.into());
-                let counter = u64::from(u32::from_le_bytes([a, b, c, d]));
-                block.fill(0);
-                // The crate refuses the last block. One packet in 2^32 is lost for that.
-                let _ = cipher
-                    .try_seek(64 * counter)
-                    .and_then(|()| cipher.try_apply_keystream(&mut block));
-            }
+            Mask::ChaCha(key) => block = chacha20(key, sample).into(),
         }
         core::array::from_fn(|index| block[index])
     }
+}
+
+/// The start of one block (RFC 8439, 2.3). The sample is its counter and nonce; stream ciphers refuse the last counter.
+fn chacha20(key: &[u8; 32], sample: &[u8; 16]) -> [u8; 16] {
+    let parts = [&b"expand 32-byte k"[..], key, sample];
+    let mut words = parts.into_iter().flat_map(|it| it.as_chunks().0);
+    let start = [(); 16].map(|()| words.next().map_or(0, |it| u32::from_le_bytes(*it)));
+    let mut state = start;
+    // Columns and diagonals take turns.
+    for slant in [0, 1].into_iter().cycle().take(20) {
+        for column in 0..4 {
+            let [a, b, c, d] = [0, 1, 2, 3].map(|row| 4 * row + (column + slant * row) % 4);
+            for (sum, added, mixed, bits) in
+                [(a, b, d, 16), (c, d, b, 12), (a, b, d, 8), (c, d, b, 7)]
+            {
+                state[sum] = state[sum].wrapping_add(state[added]);
+                state[mixed] = (state[mixed] ^ state[sum]).rotate_left(bits);
+            }
+        }
+    }
+    core::array::from_fn(|at| state[at / 4].wrapping_add(start[at / 4]).to_le_bytes()[at % 4])
 }
 
 impl PacketKey {
@@ -196,7 +207,9 @@ impl Secret {
 
     /// Compares in a time that does not depend on the content.
     pub fn is_same(one: &[u8], other: &[u8]) -> bool {
-        subtle::ConstantTimeEq::ct_eq(one, other).into()
+        let pairs = one.iter().zip(other);
+        let difference = pairs.fold(0, |sum, (one, other)| black_box(sum | (one ^ other)));
+        difference == 0 && one.len() == other.len()
     }
 }
 

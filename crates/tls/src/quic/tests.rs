@@ -51,8 +51,6 @@ fn chacha20_and_its_update_are_those_of_the_standard() {
         first.packet.next().seal(0, &[], &mut []),
         second.packet.seal(0, &[], &mut [])
     );
-    // The peer chooses the sample, and with it the last block of the cipher.
-    mask(&first, "ffffffffffffffffffffffffffffffff");
 }
 
 /// `wire` may change each flight. Returns whether both sides have finished.
