@@ -1,17 +1,19 @@
-"""python-zeroconf on the address in the first argument: holds `rayos.local`, then looks up the node's other name."""
+"""python-zeroconf on the address in the first argument: holds `rayos.local`, and looks up the node's next name."""
 import socket
 import sys
 import threading
 
 from zeroconf import ServiceInfo, Zeroconf
 
+KIND = "_http._tcp.local."
 zeroconf = Zeroconf(interfaces=[sys.argv[1]])
-own = [socket.inet_aton(sys.argv[1])]
-zeroconf.register_service(ServiceInfo("_http._tcp.local.", "My page._http._tcp.local.", 80, addresses=own, server="rayos.local."))
+own = ServiceInfo(KIND, f"My page.{KIND}", 80, addresses=[socket.inet_aton(sys.argv[1])], server="rayos.local.")
+zeroconf.register_service(own)
 print("registered", flush=True)
-while True:
-    wanted = ServiceInfo("_http._tcp.local.", "other._http._tcp.local.", 80, server="rayos-2.local.")
-    wanted.request(zeroconf, 1000)
-    if wanted.parsed_addresses():
-        print("found", *wanted.parsed_addresses(), flush=True)
-        threading.Event().wait()
+wanted = ServiceInfo(KIND, f"other.{KIND}", 80, server="rayos-2.local.")
+while not wanted.parsed_addresses():
+    wanted.request(zeroconf, 300)
+    # It does not answer probes for its host name, so it announces the name again.
+    zeroconf.update_service(own)
+print("found", *wanted.parsed_addresses(), flush=True)
+threading.Event().wait()

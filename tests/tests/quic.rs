@@ -131,7 +131,9 @@ fn check_alt_svc(lab: &Lab) -> anyhow::Result<()> {
     let curl = |to: u16, url: &str| {
         shell(
             lab,
-            &format!("curl -sS --cacert ca.pem --connect-to ::{GUEST}:{to} -D - -o index {url}"),
+            &format!(
+                "curl -sS --http1.1 --cacert ca.pem --connect-to ::{GUEST}:{to} -D - -o index {url}"
+            ),
         )
     };
     ensure!(curl(8443, "https://web.mesh:8443/small")?.contains("Alt-Svc: h3=\":8443\""));

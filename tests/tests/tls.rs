@@ -43,6 +43,9 @@ fn other_implementations_and_hostile_clients_get_the_right_answers() -> anyhow::
     let root = guest.ask("tls authority")?.lines("")?.join("\n");
     fs::write(lab.scratch().path().join("ca.pem"), root)?;
     check_algorithms(&lab)?;
+    // So small a node speaks HTTP/3, too.
+    let client = format!("gtlsclient --exit-on-all-streams-close {GUEST} 443 https://rayos/");
+    shell(&lab, &format!("{client} 2>&1 | grep -F '[:status: 200]'"))?;
     refused(
         &mut guest,
         &format!("net fetch https://{HOST}:9010/"),
