@@ -91,6 +91,8 @@ impl Facts {
             .map(String::from)
             .to_vec();
         names.extend(config.hosts.iter().map(|host| host.as_str().into()));
+        let responder = around.get::<Network>().mdns.responder();
+        names.extend(responder.and_then(|it| it.claimed()).map(String::from));
         names.extend(around.get::<Network>().addresses().map(|it| it.to_string()));
         names.retain(|name| is_server_name(name));
         Self {
@@ -110,7 +112,7 @@ impl Certificates {
     }
 
     fn is_due(&mut self, around: &mut Around) -> bool {
-        if !around.get::<Network>().tls.has_waiting_handshakes() || around.now() < self.check_at {
+        if !around.get::<Network>().has_waiting_handshakes() || around.now() < self.check_at {
             return false;
         }
         self.check_at = around.now() + CHECK_PERIOD;

@@ -12,9 +12,11 @@ use super::directory::Directory;
 use super::fabric::Fabric;
 use super::inlet::Inlet;
 use super::interface::Medium;
+use super::mdns::Mdns;
 use super::outlet::Outlet;
 use super::ping::{PingId, PingRequest, PingView};
 use super::ports::Ports;
+use super::quic_sockets::QuicSockets;
 use super::services::ServiceHost;
 use super::stack::Stack;
 use super::tcp::Tcp;
@@ -56,6 +58,8 @@ pub struct Network {
     pub(super) fabric: Option<Box<Fabric>>,
     pub(super) tcp: Box<Tcp>,
     pub tls: Box<Tls>,
+    pub quic: Box<QuicSockets>,
+    pub mdns: Mdns,
     pub(super) dhcp: dhcp::Clients,
     services: Box<ServiceHost>,
     pub(super) dhcp_outputs: Box<dhcp::Outputs>,
@@ -86,6 +90,8 @@ impl Network {
             fabric: None,
             tcp: Box::new(Tcp::new(secret, setup.tcp_buffer_bytes)),
             tls: Box::new(Tls::new(setup.tcp_buffer_bytes)),
+            quic: Box::new(QuicSockets::new(setup.secret, setup.memory_bytes)),
+            mdns: Mdns::default(),
             dhcp: dhcp::Clients::new(),
             services: Box::new(ServiceHost::new(setup.services)),
             dhcp_outputs: Box::new(dhcp::Outputs::new()),
@@ -209,6 +215,8 @@ impl Network {
         let own = [
             self.tcp.next_deadline(),
             self.tls.next_deadline(),
+            self.quic.http3.quic.next_deadline(),
+            self.mdns.responder().and_then(|it| it.next_deadline()),
             self.fabric_deadline(),
             self.dhcp.next_deadline(),
             stack.neighbours.next_deadline(),

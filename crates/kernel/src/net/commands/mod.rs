@@ -3,6 +3,8 @@
 pub mod dhcp;
 pub mod firewall;
 pub mod interfaces;
+pub mod mdns;
+pub mod quic;
 pub mod services;
 pub mod sockets;
 
@@ -14,6 +16,8 @@ pub const ROWS: &[Rows] = &[
     firewall::ROWS,
     services::ROWS,
     sockets::ROWS,
+    quic::ROWS,
+    mdns::ROWS,
     super::fabric::commands::network::ROWS,
     super::fabric::commands::netio::ROWS,
 ];
