@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::ensure;
 use rayos_tests::lab::guest::Guest;
 use rayos_tests::lab::server::Server;
-use rayos_tests::lab::{GUEST, HOST, Lab};
+use rayos_tests::lab::{BRIDGE, GUEST, HOST, Lab, PREFIX};
 use rayos_tests::poll;
 use xtask::examples;
 use xtask::qemu::devices::{Device, Role};
@@ -97,7 +97,21 @@ fn other_implementations_get_every_byte_over_http3() -> anyhow::Result<()> {
     results.retain(|(_, result)| result.is_err());
     ensure!(results.is_empty(), "{results:#?}");
     ensure!(report.number("quic", "errors")? + report.number("http3", "protocol_errors")? == 0);
+    check_block(&lab, &mut guest)?;
     guest.is_well()
+}
+
+/// A host that is blocked as a threat cannot go on over UDP.
+fn check_block(lab: &Lab, guest: &mut Guest) -> anyhow::Result<()> {
+    const STRANGER: &str = "10.77.0.66";
+    let namespace = lab.namespace();
+    namespace.ip(&format!("addr add {STRANGER}/{PREFIX} dev {BRIDGE}"))?;
+    namespace.ip(&format!("route add {GUEST} dev {BRIDGE} src {STRANGER}"))?;
+    download(lab, guest, "", "handshakes")?;
+    guest.ask(&format!("threat respond block {STRANGER}"))?;
+    let blocked = download(lab, guest, "--handshake-timeout=2s", "handshakes");
+    ensure!(blocked.is_err(), "a blocked host got the file");
+    Ok(())
 }
 
 fn check_multiplexing(lab: &Lab) -> anyhow::Result<()> {

@@ -1,4 +1,6 @@
-//! `drill` and `train`: failures on purpose, in real machines here and in simulated ones in `rayos-sim`.
+//! `drill` and `train`: failures and attacks on purpose.
+//!
+//! The real machine is here; the simulated ones are in `rayos-sim`.
 
 use std::fs::File;
 use std::process::ExitCode;
@@ -22,15 +24,15 @@ const LOOK_EVERY: Duration = Duration::from_millis(250);
 /// In which the injected leak takes all memory.
 const LEAK_SECONDS: u64 = 120;
 
-/// Inject failures, and measure how well they are predicted and averted
+/// Inject failures and attacks, and measure how well they are noticed and averted
 #[derive(clap::Args, Debug)]
 pub struct Options {
-    /// Three times the simulated runs, and a week of trouble instead of a day
+    /// More simulated runs, and a week of trouble instead of a day
     #[arg(long)]
     long: bool,
 
     /// Run only one part
-    #[arg(long, value_parser = ["machine", "simulation"])]
+    #[arg(long, value_parser = ["machine", "simulation", "attacks"])]
     only: Option<String>,
 
     /// Score forecasts on a recorded series instead: a sample a line, in its last field
@@ -51,19 +53,18 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
         let anomalies = options.anomalies.as_deref().unwrap_or_default();
         return delegate::run("rayos-sim", ["series", file, &options.per_day, anomalies]);
     }
-    if options.only.as_deref() != Some("simulation") {
+    let part = options.only.as_deref().unwrap_or("all");
+    if matches!(part, "all" | "machine") {
         let mut drill = MachineDrill::boot()?;
         drill.run_strategies()?;
         drill.break_hardware()?;
         drill.leak()?;
         println!("in QEMU:\n{}", drill.table);
     }
-    match options.only.as_deref() {
-        Some("machine") => Ok(ExitCode::SUCCESS),
-        _ => delegate::run(
-            "rayos-sim",
-            ["drill", if options.long { "long" } else { "short" }],
-        ),
+    let form = if options.long { "long" } else { "short" };
+    match part {
+        "machine" => Ok(ExitCode::SUCCESS),
+        _ => delegate::run("rayos-sim", ["drill", part, form]),
     }
 }
 

@@ -27,13 +27,6 @@ enum World {
     /// Time what the kernel does for every packet, span and measurement on this host's processor
     Operations,
 
-    /// Attack simulated kernels, and score their threat monitor
-    Attacks {
-        /// Run each case 12 times instead of once
-        #[arg(long)]
-        long: bool,
-    },
-
     /// Compare how tightly and how fast the scheduler's strategies pack containers
     Schedule {
         /// Recorded requests instead of generated ones: a line each, with CPU and memory as fractions of a node
@@ -48,10 +41,6 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
             workload,
         } => vec!["io", scheduler, workload],
         World::Schedule { file } => ["schedule"].into_iter().chain(file.as_deref()).collect(),
-        World::Attacks { long } => ["attacks"]
-            .into_iter()
-            .chain(long.then_some("--long"))
-            .collect(),
         World::Operations => vec!["operations"],
     };
     delegate::run("rayos-sim", words)

@@ -9,17 +9,13 @@ use std::io::{self, Write};
 use std::process::ExitCode;
 
 const USAGE: &str = "usage: rayos-sim io [SCHEDULER|all] [WORKLOAD], rayos-sim operations, rayos-sim schedule [FILE], \
-    rayos-sim drill short|long, rayos-sim train FILE, or rayos-sim series FILE PER_DAY ANOMALIES";
+    rayos-sim drill all|simulation|attacks short|long, rayos-sim train FILE, or rayos-sim series FILE PER_DAY ANOMALIES";
 
 fn main() -> ExitCode {
     let words: Vec<String> = std::env::args().skip(1).collect();
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
     let [policy, workload] = match words[..] {
         ["operations"] => return show(&operations::measure()),
-        ["attacks"] | ["attacks", "--long"] => {
-            print!("{}", rayos_sim::attacks::report(words.len() > 1));
-            return ExitCode::SUCCESS;
-        }
         ["schedule"] => return show(&rayos_sim::packing::compare()),
         ["schedule", file] => {
             let text = std::fs::read_to_string(file).map_err(|error| error.to_string());
@@ -28,7 +24,7 @@ fn main() -> ExitCode {
                 Err(why) => refuse(&format!("{file}: {why}")),
             };
         }
-        ["drill", form] => return conclude(drill::report(form == "long")),
+        ["drill", part, form] => return run_drill(part, form == "long"),
         ["train", file] => return train(file),
         ["series", file, per_day, anomalies] => {
             let text = std::fs::read_to_string(file).map_err(|error| error.to_string());
@@ -55,6 +51,17 @@ fn main() -> ExitCode {
         ));
     }
     show(&schedulers::compare(chosen, load))
+}
+
+fn run_drill(part: &str, is_long: bool) -> ExitCode {
+    let mut ending = ExitCode::SUCCESS;
+    if part != "attacks" {
+        ending = conclude(drill::report(is_long));
+    }
+    if part != "simulation" {
+        print!("{}", rayos_sim::attacks::report(is_long));
+    }
+    ending
 }
 
 fn train(file: &str) -> ExitCode {

@@ -57,16 +57,6 @@ pub enum AddressSource {
     Off,
 }
 
-/// The node's name in multicast DNS.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum LocalName {
-    Off,
-    /// `rayos`, or `node` with its number.
-    Usual,
-    /// Short enough for a number behind it.
-    Chosen(Text<48>),
-}
-
 pub type HostName = Text<63>;
 pub type HostNames = Vec<Text<DNS_NAME_MAX>, HOST_NAMES_MAX>;
 /// Names or addresses of time servers; `None` leaves the choice to the DHCP server.
@@ -88,7 +78,7 @@ pub struct Config {
     pub dns: Vec<IpAddr, LEASE_ADDRESSES_MAX>,
     /// The name in the certificates of the name servers, which are then asked only over TLS.
     pub dns_tls: Option<Text<DNS_NAME_MAX>>,
-    pub local_name: LocalName,
+    pub has_mdns: bool,
     pub time_servers: TimeServers,
     /// With one, only answers that prove it set the clock.
     pub time_key: Option<TimeKey>,
@@ -158,7 +148,7 @@ impl Config {
             gateway: None,
             dns: Vec::new(),
             dns_tls: None,
-            local_name: LocalName::Usual,
+            has_mdns: true,
             time_servers: None,
             time_key: None,
             services: ServiceSet::NONE,
@@ -234,7 +224,7 @@ impl Config {
             "gateway" => self.gateway = parse_gateway(value)?,
             "dns" => self.dns = parse_name_servers(value)?,
             "dns-tls" => self.dns_tls = parse_server_name(value)?,
-            "mdns" => self.local_name = parse_local_name(value)?,
+            "mdns" => self.has_mdns = parse_on(value)?,
             "ntp-key" => self.time_key = Some(TimeKey::parse(value)?),
             "hosts" => self.hosts = parse_hosts(value)?,
             "ntp" => self.time_servers = parse_time_servers(value)?,
@@ -470,19 +460,6 @@ fn parse_server_name(value: &str) -> Result<Option<Text<DNS_NAME_MAX>>, &'static
         .ok_or("must be off or the name in the server's certificate")?
         .first()
         .cloned())
-}
-
-fn parse_local_name(value: &str) -> Result<LocalName, &'static str> {
-    let label = Text::cut_from(value);
-    let is_part = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-';
-    match value {
-        "off" => Ok(LocalName::Off),
-        "on" => Ok(LocalName::Usual),
-        _ if !value.is_empty() && !label.is_cut() && value.bytes().all(is_part) => {
-            Ok(LocalName::Chosen(label))
-        }
-        _ => Err("must be on, off, or a name of up to 48 letters, digits and hyphens"),
-    }
 }
 
 fn parse_time_servers(value: &str) -> Result<TimeServers, &'static str> {

@@ -88,7 +88,10 @@ impl Network {
                 let (local, remote) = (datagram.local, datagram.remote);
                 datagram.payload().clone_into(&mut bytes);
                 outlet.release_udp(datagram);
-                if outlet
+                let guard = &mut outlet.stack.firewall.guard;
+                if Some(socket) != own.client && guard.blocks(remote.address) {
+                    guard.dropped += 1;
+                } else if outlet
                     .stack
                     .interfaces
                     .owner(Tenant::KERNEL, local.address)

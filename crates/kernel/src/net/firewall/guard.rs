@@ -54,17 +54,25 @@ impl Guard {
         false
     }
 
-    /// Of UDP nothing is kept out: nodes find each other by it, and its services check keys.
+    /// Of UDP nothing is kept out here: nodes find each other by it, and its services check keys.
     fn is_barred(&mut self, now: Instant, facts: &PacketFacts) -> bool {
         if facts.direction == Direction::Out || !is_first(facts) || facts.source.is_loopback() {
             return false;
         }
         let source = network_of(facts.source);
-        if self.only.as_ref().is_some_and(|it| !it.contains(&source)) {
+        if self.blocks(source) {
             return true;
         }
         let mut limits = self.hosts.iter_mut().filter(|(host, _)| *host == source);
-        limits.any(|(_, rate)| rate.as_mut().is_none_or(|it| it.take(now, 1).is_err()))
+        limits.any(|(_, rate)| rate.as_mut().is_some_and(|it| it.take(now, 1).is_err()))
+    }
+
+    /// Is the host blocked, or outside of a lock-down? QUIC asks, because its connections are datagrams to the firewall.
+    pub fn blocks(&self, source: IpAddr) -> bool {
+        let host = network_of(source);
+        let is_outside = self.only.as_ref().is_some_and(|it| !it.contains(&host));
+        let mut limits = self.hosts.iter();
+        !source.is_loopback() && (is_outside || limits.any(|it| it.0 == host && it.1.is_none()))
     }
 
     #[cold]

@@ -1,7 +1,6 @@
 //! Connects the responder to its socket and to the interfaces.
 
 use super::{PORT, Responder, State};
-use crate::base::config::LocalName;
 use crate::base::log::Level;
 use crate::base::tenant::Tenant;
 use crate::limits::NETWORK_PORTS_MAX;
@@ -18,6 +17,8 @@ use core::net::IpAddr;
 
 /// Shows receivers that a packet has passed no router (RFC 6762, 11).
 const HOP_LIMIT: u8 = 255;
+/// Leaves room for the number that is added after a conflict.
+const LABEL_BYTES_MAX: usize = 48;
 
 #[derive(Default)]
 pub enum Mdns {
@@ -39,12 +40,17 @@ impl Mdns {
 impl Network {
     fn open_mdns(&mut self, around: &Around) -> Mdns {
         let config = &around.boot().config;
-        let (label, is_eager) = match (&config.local_name, config.cluster.node) {
-            (LocalName::Off, _) => return Mdns::Off,
-            (LocalName::Chosen(label), _) => (label.as_str().into(), true),
-            (LocalName::Usual, Some(node)) => (format!("node{node}"), false),
-            (LocalName::Usual, None) => ("rayos".into(), false),
+        let label = match (&config.name, config.cluster.node) {
+            _ if !config.has_mdns => return Mdns::Off,
+            (Some(name), _) => name
+                .chars()
+                .take_while(|it| *it != '.')
+                .take(LABEL_BYTES_MAX)
+                .collect(),
+            (None, Some(node)) => format!("node{node}"),
+            (None, None) => "rayos".into(),
         };
+        let is_eager = config.name.is_some();
         // The pauses before probes need not be secret, only different from those of other nodes.
         let seed = self
             .setup
