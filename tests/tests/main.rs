@@ -40,6 +40,7 @@ mod secrets;
 mod selftest;
 mod serial;
 mod shards;
+mod ssh;
 mod store;
 mod tables;
 mod tenants;

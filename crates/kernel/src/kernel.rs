@@ -12,7 +12,7 @@ use crate::base::time::{Duration, Instant};
 use crate::base::trace::Kind;
 use crate::limits::CONSOLES_MAX;
 use crate::roster::ROSTER;
-use crate::shell::session::Session;
+use crate::shell::session::{RemoteSession, Session};
 use crate::subsystem::{Around, Lender, Machine, PhaseView};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -30,6 +30,7 @@ const PHASES: [(&str, Duration); 4] = [
 pub struct Kernel {
     around: Lender,
     sessions: Vec<(Session, Seat)>,
+    remotes: Vec<RemoteSession>,
     /// The machine was switched off or restarted and came back from that.
     is_stopped: bool,
 }
@@ -95,6 +96,7 @@ impl Kernel {
         Self {
             around: Lender::new(around),
             sessions,
+            remotes: Vec::new(),
             is_stopped: false,
         }
     }
@@ -137,9 +139,11 @@ impl Kernel {
         let around = &*self.around;
         let sessions = self.sessions.iter();
         let sessions = sessions.filter_map(|(session, _)| session.next_deadline(now));
+        let sessions = sessions.chain(self.remotes.iter().filter_map(|it| it.next_deadline(now)));
         let subsystems = around.subsystems();
         let subsystems = subsystems.filter_map(|it| it.next_deadline(around));
         let own = [
+            (!around.logins.is_empty()).then_some(now),
             around.machine.next_device_deadline(now),
             polls_at,
             around.power_deadline(),
@@ -192,9 +196,13 @@ impl Kernel {
     fn shell(&mut self) {
         self.around.step_background();
         // A line that comes in this tick runs in the next one.
-        if self.sessions.iter().any(|(session, _)| session.may_run()) {
+        if all_sessions(&self.sessions, &self.remotes).any(Session::may_run) {
             self.look_at_sessions();
         }
+        while let Some(login) = self.around.logins.pop() {
+            self.remotes.push(RemoteSession::new(login, &self.around));
+        }
+        self.remotes.retain_mut(|it| it.step(&mut self.around));
         for (session, seat) in &mut self.sessions {
             let Some(console) = seat.console(&mut self.around) else {
                 session.leave();
@@ -228,7 +236,7 @@ impl Kernel {
         let seen = &mut *self.around.seen;
         seen.modes.clear();
         seen.usages.clear();
-        for (session, _) in &self.sessions {
+        for session in all_sessions(&self.sessions, &self.remotes) {
             seen.modes.push(session.mode());
             session.visit_usages(&mut |usage| seen.usages.push(*usage));
         }
@@ -251,9 +259,20 @@ impl Kernel {
                 last(&mut self.around);
             }
         }
+        for remote in &mut self.remotes {
+            remote.send(&mut self.around);
+        }
         self.around.each_back(|it, around| it.send(around));
         self.is_stopped = self.is_stopped || self.around.maybe_power();
     }
+}
+
+fn all_sessions<'a>(
+    seated: &'a [(Session, Seat)],
+    remotes: &'a [RemoteSession],
+) -> impl Iterator<Item = &'a Session> {
+    let seated = seated.iter().map(|(session, _)| session);
+    seated.chain(remotes.iter().map(RemoteSession::session))
 }
 
 fn short(span: Duration) -> u32 {

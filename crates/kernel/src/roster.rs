@@ -31,6 +31,7 @@ pub static ROSTER: &[Entry] = &[
     observe::history::ENTRY,
     observe::profile::ENTRY,
     api::web::ENTRY,
+    api::ssh::ENTRY,
     observe::exporter::ENTRY,
     observe::monitor::ENTRY,
     observe::optimize::ENTRY,

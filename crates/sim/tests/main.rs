@@ -29,6 +29,7 @@ mod scenarios;
 mod schedule;
 mod schedulers;
 mod shards;
+mod ssh;
 mod storage_waits;
 mod store;
 mod tcp_peer;

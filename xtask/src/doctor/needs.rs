@@ -261,6 +261,7 @@ pub static NEEDS: &[Need] = &[
         probe: || version("openssl", "version", "OpenSSL "),
         remedy: |system| system.packages(&["openssl"]),
     },
+    program! { "ssh" from "openssh-client", Tests: "logs in to a node, and copies files" },
     program! { "certutil" from "libnss3-tools", Tests: "makes Chromium trust a node's authority" },
     Need {
         name: "Redis",

@@ -3,6 +3,7 @@
 mod app;
 mod keys;
 mod proxy;
+mod ssh;
 mod terminal_mode;
 
 use std::io::IsTerminal;
@@ -46,6 +47,10 @@ pub struct Options {
     #[arg(long, value_name = "PORT")]
     forward: Vec<u16>,
 
+    /// Let this public key log in by SSH, at port 2222 of this host; without FILE, your own key
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["app", "no_devices"])]
+    ssh: Option<Option<PathBuf>>,
+
     /// Run this WebAssembly program instead of the shell, and show what it prints; it serves the ports of --forward
     #[arg(long, value_name = "FILE", conflicts_with_all = ["gdb", "display"])]
     app: Option<PathBuf>,
@@ -70,6 +75,9 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
         None => options.shape.equipped_shape()?,
     }
     .restarts();
+    if let Some(file) = &options.ssh {
+        shape = shape.setting(&ssh::setting(file.as_deref())?);
+    }
     if options.gdb {
         // With full debug information.
         shape.build = Build::Release;
@@ -96,6 +104,12 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
     for port in &options.forward {
         let deadline = Deadline::after(START_WITHIN);
         let forward = forward::open_near(&mut machine, &shape, (*port, *port), deadline)?;
+        forwards.push(forward);
+    }
+    if options.ssh.is_some() {
+        let deadline = Deadline::after(START_WITHIN);
+        let forward = forward::open_near(&mut machine, &shape, ssh::PORTS, deadline)?;
+        eprintln!("{}", ssh::hint(forward.host_port));
         forwards.push(forward);
     }
     if !forwards.is_empty() {

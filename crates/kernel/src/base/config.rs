@@ -16,11 +16,13 @@ use crate::limits::{
     NATIVE_PROGRAMS_MAX, TIME_SERVER_NAME_MAX,
 };
 use core::net::{IpAddr, Ipv4Addr};
+use rayos_ssh::Fingerprint;
 
 #[cfg(test)]
 mod tests;
 
 const URL_BYTES_MAX: usize = 256;
+const SSH_KEY_SETTINGS_MAX: usize = 8;
 const SYSLOG_BYTES_MAX: usize = 160;
 
 /// What a panic ends in.
@@ -85,6 +87,8 @@ pub struct Config {
     pub tpm_owner: Option<Secret>,
     /// Protects what containers keep on the disk, instead of a key in the TPM.
     pub disk_key: Option<Secret>,
+    /// Keys that may log in by SSH.
+    pub ssh_keys: Vec<Fingerprint, SSH_KEY_SETTINGS_MAX>,
     pub cluster: Membership,
     /// Do Redis clients need no token?
     pub is_store_open: bool,
@@ -137,6 +141,7 @@ impl Config {
             is_tpm_used: true,
             tpm_owner: None,
             disk_key: None,
+            ssh_keys: Vec::new(),
             cluster: Membership::NONE,
             is_store_open: false,
             alerts: Vec::new(),
@@ -214,6 +219,7 @@ impl Config {
             "observe" => self.set_observed(value)?,
             "tpm" => self.is_tpm_used = parse_on(value)?,
             "disk-key" => self.disk_key = Some(Secret::parse(value)?),
+            "ssh-key" => self.add_ssh_key(value)?,
             "tpm-owner" => self.tpm_owner = Some(Secret::parse_foreign(value)?),
             _ => return Err("unknown key"),
         }
@@ -228,6 +234,11 @@ impl Config {
             _ => return Err("must be on, full or off"),
         };
         Ok(())
+    }
+
+    fn add_ssh_key(&mut self, value: &str) -> Result<(), &'static str> {
+        let added = self.ssh_keys.push(Fingerprint::parse(value)?);
+        added.map_err(|_| "at most 8 keys can be set; add others in the shell")
     }
 
     fn add_alert(&mut self, value: &str) -> Result<(), &'static str> {

@@ -1,4 +1,4 @@
-//! Who runs a command: the kernel, a tenant, a console, or an HTTP client.
+//! Who runs a command: the kernel, a tenant, a console, or a client of HTTP or SSH.
 
 use crate::base::tenant::Tenant;
 use crate::limits::{CONSOLES_MAX, SUBJECTS_MAX, TENANTS_MAX};
@@ -15,6 +15,8 @@ pub enum Subject {
     Api,
     /// A client of the machine's own host that has shown none.
     Visitor,
+    /// A client that has logged in with an authorised key.
+    Ssh,
 }
 
 /// The index of a console.
@@ -22,7 +24,7 @@ pub enum Subject {
 pub struct Seat(u8);
 
 const CONSOLE_NAMES: [&str; CONSOLES_MAX] = ["serial", "screen", "display", "console"];
-const _: () = assert!(TENANTS_MAX + CONSOLES_MAX + 2 <= SUBJECTS_MAX);
+const _: () = assert!(TENANTS_MAX + CONSOLES_MAX + 3 <= SUBJECTS_MAX);
 
 impl Subject {
     pub const KERNEL: Self = Self::Tenant(Tenant::KERNEL);
@@ -42,6 +44,7 @@ impl Subject {
             Self::Console(Seat(index)) => TENANTS_MAX + index as usize,
             Self::Api => TENANTS_MAX + CONSOLES_MAX,
             Self::Visitor => TENANTS_MAX + CONSOLES_MAX + 1,
+            Self::Ssh => TENANTS_MAX + CONSOLES_MAX + 2,
         }
     }
 
@@ -51,7 +54,7 @@ impl Subject {
         Tenant::all()
             .map(Self::Tenant)
             .chain(consoles)
-            .chain([Self::Api, Self::Visitor])
+            .chain([Self::Api, Self::Visitor, Self::Ssh])
     }
 
     /// Is it listed even if it never held a right?
@@ -75,6 +78,7 @@ impl Subject {
             Self::Console(Seat(index)) => Some(CONSOLE_NAMES[index as usize]),
             Self::Api => Some("api"),
             Self::Visitor => Some("visitor"),
+            Self::Ssh => Some("ssh"),
         }
     }
 }

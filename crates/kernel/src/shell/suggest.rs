@@ -4,7 +4,7 @@ use crate::base::closest::closest;
 use crate::shell::catalog::commands;
 
 /// What other systems call it.
-const ELSEWHERE: [(&str, &str); 42] = [
+const ELSEWHERE: [(&str, &str); 41] = [
     ("?", "help"),
     ("cls", "clear"),
     ("copy", "cp"),
@@ -13,7 +13,6 @@ const ELSEWHERE: [(&str, &str); 42] = [
     ("dig", "net dns"),
     ("dir", "ls"),
     ("dmesg", "log"),
-    ("exit", "poweroff"),
     ("fetch", "net fetch"),
     ("free", "mem"),
     ("halt", "poweroff"),

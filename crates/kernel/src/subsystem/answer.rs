@@ -38,6 +38,11 @@ impl<T> Reply<T> {
         self.0.wake();
     }
 
+    /// Has the asker yet to take what was offered?
+    pub fn is_untaken(&self) -> bool {
+        self.0.0.borrow().0.is_some() && !self.is_abandoned()
+    }
+
     /// Does nobody wait for it any more?
     pub fn is_abandoned(&self) -> bool {
         Rc::strong_count(&self.0) == 1

@@ -8,7 +8,7 @@ use super::machine::Machine;
 use super::measurements::Collecting;
 use super::seen::Seen;
 use super::tick::TickView;
-use super::{Entry, Failure, LogArea, Reply, Route, Subsystem, Task};
+use super::{Entry, Failure, LogArea, Login, Reply, Route, Subsystem, Task};
 use crate::arch::view::{CpuView, InterruptsView};
 use crate::base::log::{Level, Log};
 use crate::base::machine::{BootView, PowerAction};
@@ -46,6 +46,8 @@ pub struct Around {
     pub is_unsaved: bool,
     /// Devices are not asked for interrupts after this tick; the next one comes by then.
     pub polls_at: Option<Instant>,
+    /// Sessions that are to begin.
+    pub logins: Vec<Login>,
     pub(super) background: Vec<(Task, Reply<Result<(), Failure>>)>,
     pub(super) collecting: Cell<Collecting>,
     roster: &'static [Entry],
@@ -73,6 +75,7 @@ impl Around {
             jobs: Jobs::default(),
             is_unsaved: false,
             polls_at: None,
+            logins: Vec::new(),
             background: Vec::new(),
             collecting: Cell::default(),
             roster,

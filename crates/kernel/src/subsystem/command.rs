@@ -38,6 +38,8 @@ pub enum Act {
     Pager,
     /// Shows the lines that it remembers.
     History,
+    /// Ends a remote session.
+    Exit,
 }
 
 pub const fn look(run: Look) -> Run {

@@ -417,12 +417,12 @@ impl Default for Grants {
 const fn holds_all_at_boot(subject: Subject) -> bool {
     match subject {
         Subject::Tenant(tenant) => tenant.index() == 0,
-        Subject::Console(_) | Subject::Api => true,
+        Subject::Console(_) | Subject::Api | Subject::Ssh => true,
         Subject::Visitor => false,
     }
 }
 
-/// Can the subject run commands that change something?
+/// Can the subject run commands that change something? `ssh` does not count, for its last key can be removed.
 const fn can_type(subject: Subject) -> bool {
     matches!(subject, Subject::Console(_) | Subject::Api)
 }

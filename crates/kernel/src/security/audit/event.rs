@@ -66,7 +66,12 @@ impl Event {
     /// A line was typed at a console or sent by a client. Its commands get entries of their
     /// own.
     pub fn line(subject: Subject, line: &str) -> Self {
-        Self::new(Kind::User, Verb::Type, "shell")
+        Self::line_at(subject, "shell", line)
+    }
+
+    /// The same where several sessions share a subject; `place` tells them apart.
+    pub fn line_at(subject: Subject, place: &str, line: &str) -> Self {
+        Self::new(Kind::User, Verb::Type, place)
             .by(subject)
             .text(format_args!("{}", redacted::<LINE_MAX>(line)))
     }

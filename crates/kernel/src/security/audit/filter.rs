@@ -68,7 +68,7 @@ impl fmt::Display for FilterError {
                 Ok(())
             }
             Self::NoSubject => f.write_str(
-                "the value must be kernel, a console, tenant-NUMBER, api or visitor",
+                "the value must be kernel, a console, tenant-NUMBER, ssh, api or visitor",
             ),
             Self::NoSpan => f.write_str("the value must be a number with s, m, h or d, such as 10m"),
         }

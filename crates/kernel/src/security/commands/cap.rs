@@ -29,7 +29,7 @@ pub const ROWS: Rows = &[command(
     Group::Security,
     "cap",
     "show, grant, delegate and revoke capabilities",
-    "SUBJECT is kernel, tenant-NUMBER, serial, screen, display, console, api or visitor. CAPABILITIES is a comma-separated list, all, or none. TTL is a number with a unit, such as 30s, 10min, 2h or 1d, up to 30 days. CONSTRAINT is ports=80-443 (remote ports), bandwidth=1MiB (bytes per second) or concurrency=4 (operations in flight). A delegation ends when its source ends.",
+    "SUBJECT is kernel, tenant-NUMBER, serial, screen, display, console, ssh, api or visitor. CAPABILITIES is a comma-separated list, all, or none. TTL is a number with a unit, such as 30s, 10min, 2h or 1d, up to 30 days. CONSTRAINT is ports=80-443 (remote ports), bandwidth=1MiB (bytes per second) or concurrency=4 (operations in flight). A delegation ends when its source ends.",
     actions! {
         "list" [] "list the capabilities of all subjects, and all grants and delegations",
             LOOK, look(list);

@@ -30,7 +30,7 @@ pub fn read_subject(word: &str) -> Read<Subject> {
         invalid(
             "subject",
             word,
-            "use kernel, tenant-NUMBER, serial, screen, display, console, api or visitor",
+            "use kernel, tenant-NUMBER, serial, screen, display, console, ssh, api or visitor",
         )
     })
 }

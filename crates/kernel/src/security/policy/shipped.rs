@@ -48,7 +48,7 @@ pub const fn home(subject: Subject) -> ContextId {
             number @ 1..Tenant::STANDARD => ContextId::at(TENANT_1 + number - 1),
             number => ContextId::at(POLICY_CONTEXTS_MAX + number),
         },
-        Subject::Console(_) => OPERATOR,
+        Subject::Console(_) | Subject::Ssh => OPERATOR,
         Subject::Api => API,
         Subject::Visitor => VISITOR,
     }

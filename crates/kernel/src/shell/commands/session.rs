@@ -1,4 +1,4 @@
-//! `clear`, `history`, `pager`: what a session does itself.
+//! `clear`, `exit`, `history`, `pager`: what a session does itself.
 
 use crate::base::report::Report;
 use crate::shell::history::History;
@@ -11,6 +11,13 @@ pub const ROWS: Rows = &[
         "clear the screen",
         "",
         &[only(&[], LOOK, Run::Session(Act::ClearScreen))],
+    ),
+    command(
+        Group::Shell,
+        "exit",
+        "end an SSH session",
+        "So does Ctrl-D on an empty line.",
+        &[only(&[], LOOK, Run::Session(Act::Exit))],
     ),
     command(
         Group::Shell,

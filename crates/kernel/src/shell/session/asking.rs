@@ -16,6 +16,14 @@ impl Session {
         if let Some(terminal) = ran.terminal.take() {
             return self.attach(progress, terminal);
         }
+        if ran.is_exiting {
+            if self.maybe_exit(progress.verdict) {
+                return;
+            }
+            self.report
+                .text("")
+                .line("not a remote session; poweroff switches the machine off");
+        }
         match ran.task.take() {
             Some(task) => {
                 self.state = State::Awaiting {

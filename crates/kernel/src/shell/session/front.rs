@@ -104,7 +104,7 @@ impl Front {
             Self::Person(editor) => editor.start(PROMPT, output.queue()),
             Self::Program(line) => {
                 line.clear();
-                output.push(framed::READY);
+                output.push_frame(framed::READY);
             }
         }
     }

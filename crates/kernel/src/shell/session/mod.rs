@@ -15,9 +15,12 @@ mod notices;
 mod output;
 mod paging;
 mod printing;
+mod remote;
 mod run;
 mod script;
 mod typing;
+
+pub use remote::RemoteSession;
 
 use crate::base::asker::Asker;
 use crate::base::config::ShellMode;
@@ -100,6 +103,8 @@ enum State {
         last: Last,
         deadline: Instant,
     },
+    /// A remote session is over.
+    Ended,
 }
 
 /// How far a line has been run.
@@ -145,6 +150,7 @@ pub struct Session {
     asker: Asker,
     /// Says in which way a command failed; hosts of a console know only that it did.
     is_for_requests: bool,
+    remote: Option<Box<remote::Remote>>,
 }
 
 impl Session {
@@ -171,6 +177,7 @@ impl Session {
             edit: None,
             asker: Asker::new(Subject::KERNEL),
             is_for_requests: false,
+            remote: None,
         }
     }
 
@@ -201,7 +208,7 @@ impl Session {
     /// Can its next step run a command? One that waits for a line cannot.
     pub fn may_run(&self) -> bool {
         match self.state {
-            State::Away => false,
+            State::Away | State::Ended => false,
             State::Editing => self.has_input(),
             _ => true,
         }
@@ -292,7 +299,7 @@ impl Session {
             return Some(now);
         }
         match &self.state {
-            State::Away => None,
+            State::Away | State::Ended => None,
             State::Editing if !self.has_input() => self.front.next_deadline(),
             State::Editing => self.has_room_for_byte().then_some(now),
             State::Running(_) => Some(now),
@@ -329,7 +336,7 @@ impl Session {
         match core::mem::replace(&mut self.state, State::Editing) {
             State::Editing => {}
             State::Away => {
-                if self.front.is_person() {
+                if self.front.is_person() && self.is_interactive() {
                     notices::greet(around.boot(), &mut self.output);
                 }
                 self.become_editing();
@@ -362,40 +369,12 @@ impl Session {
                 ran,
                 task,
             } => return self.go_on(progress, ran, task, around),
-            leaving @ State::Leaving { .. } => {
+            leaving @ (State::Leaving { .. } | State::Ended) => {
                 self.state = leaving;
                 return false;
             }
         }
         true
-    }
-
-    fn become_editing(&mut self) {
-        self.is_interrupted = false;
-        self.scripts.clear();
-        self.front.begin_line(&mut self.output);
-        self.state = State::Editing;
-    }
-
-    fn begin_answer(&mut self) {
-        if !self.front.is_person() {
-            self.output.push(framed::ANSWER);
-        }
-    }
-
-    fn end_answer(&mut self, verdict: Verdict) {
-        if !self.front.is_person() {
-            let verdict = match self.is_for_requests {
-                true => verdict,
-                false => verdict.coarse(),
-            };
-            self.output.push(&[framed::END, verdict.digit()]);
-        }
-    }
-
-    fn end_line(&mut self, verdict: Verdict) {
-        self.end_answer(verdict);
-        self.become_editing();
     }
 
     fn run(&mut self, progress: Progress, around: &mut Lender) {
@@ -432,6 +411,9 @@ impl Session {
             (Some(Form::Json), _) | (None, ShellMode::FramedJson) => Face::Json,
             _ => Face::Text { columns },
         };
+        if face != Face::Json && self.maybe_divert_error(progress, &ran) {
+            return;
+        }
         if let Some(pager) = self.pager_for(face, &ran) {
             self.state = State::Paging {
                 progress,

@@ -43,6 +43,12 @@ impl News {
         Self { seen: 0 }
     }
 
+    pub fn from_now(log: &Log) -> Self {
+        Self {
+            seen: log.view().written,
+        }
+    }
+
     /// Is there one that was not shown?
     pub fn is_waiting(&mut self, log: &Log) -> bool {
         let written = log.view().written;

@@ -14,6 +14,8 @@ pub struct Output {
     queue: Box<Queue<u8, SESSION_OUTPUT_BYTES>>,
     /// Does a terminal want a carriage return before a line feed?
     is_terminal: bool,
+    /// Does a program want answers between control bytes?
+    pub has_frames: bool,
     /// Put before each line's end while a screen is painted over.
     line_end: &'static str,
     refused: u64,
@@ -24,6 +26,7 @@ impl Output {
         Self {
             queue: Box::new(Queue::new()),
             is_terminal,
+            has_frames: !is_terminal,
             line_end: "",
             refused: 0,
         }
@@ -57,6 +60,12 @@ impl Output {
     pub fn push(&mut self, bytes: &[u8]) {
         let kept = self.queue.push_some(bytes);
         self.refused += (bytes.len() - kept) as u64;
+    }
+
+    pub fn push_frame(&mut self, bytes: &[u8]) {
+        if self.has_frames {
+            self.push(bytes);
+        }
     }
 
     /// Adds text whose lines end in a line feed, for this console.

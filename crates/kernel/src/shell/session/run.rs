@@ -43,6 +43,7 @@ pub struct Ran {
     /// Who speaks with the person from now on.
     pub terminal: Option<Box<dyn Terminal>>,
     pub is_clearing: bool,
+    pub is_exiting: bool,
     /// Are long answers to be shown page by page from now on?
     pub pages: Option<bool>,
     pub watch: Option<Duration>,
@@ -62,6 +63,7 @@ impl Default for Ran {
             last: None,
             terminal: None,
             is_clearing: false,
+            is_exiting: false,
             pages: None,
             watch: None,
             form: None,
@@ -232,6 +234,7 @@ impl Asking<'_> {
         match act {
             Act::ClearScreen => ran.is_clearing = true,
             Act::Pager => ran.pages = Some(call.text(0) == Some("on")),
+            Act::Exit => ran.is_exiting = true,
             Act::History => session::history(self.history, report),
         }
         ran

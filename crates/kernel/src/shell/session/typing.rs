@@ -4,13 +4,42 @@ use super::complete::Completing;
 use super::front::{CLEAR_SCREEN, Typed};
 use super::notices::NOTICE_BYTES_MAX;
 use super::run::Ran;
-use super::{Progress, Session, State};
+use super::{Progress, Session, State, framed};
 use crate::base::time::Instant;
 use crate::base::verdict::Verdict;
 use crate::limits::SESSION_OUTPUT_BYTES;
 use crate::subsystem::Around;
 
 impl Session {
+    pub(super) fn become_editing(&mut self) {
+        self.is_interrupted = false;
+        self.scripts.clear();
+        if !self.maybe_follow_script() {
+            self.front.begin_line(&mut self.output);
+            self.state = State::Editing;
+        }
+    }
+
+    pub(super) fn become_running(&mut self, line: &str) {
+        self.line.set_cut(line);
+        self.has_begun = true;
+        self.state = State::Running(Progress::default());
+    }
+
+    pub(super) fn end_answer(&mut self, verdict: Verdict) {
+        self.note_verdict(verdict);
+        let verdict = match self.is_for_requests {
+            true => verdict,
+            false => verdict.coarse(),
+        };
+        self.output.push_frame(&[framed::END, verdict.digit()]);
+    }
+
+    pub(super) fn end_line(&mut self, verdict: Verdict) {
+        self.end_answer(verdict);
+        self.become_editing();
+    }
+
     /// Puts bad news above the line that is being typed.
     pub(super) fn maybe_show_news(&mut self, around: &Around) {
         let room = NOTICE_BYTES_MAX + self.front.room_for_byte();
@@ -60,18 +89,18 @@ impl Session {
         false
     }
 
-    fn on_typed(&mut self, typed: Typed) {
+    pub(super) fn on_typed(&mut self, typed: Typed) {
         match typed {
             Typed::Nothing => {}
             Typed::Line => {
                 self.files.forget();
-                self.begin_answer();
+                self.output.push_frame(framed::ANSWER);
                 self.line.set_cut(self.front.line());
                 self.has_begun = true;
                 self.state = State::Running(Progress::default());
             }
             Typed::Refused(reason) => {
-                self.begin_answer();
+                self.output.push_frame(framed::ANSWER);
                 self.line.clear();
                 self.report.begin("");
                 self.report.fail(format_args!("{reason}"));
@@ -82,6 +111,7 @@ impl Session {
                 self.become_printing(Progress::default(), ran);
             }
             Typed::Abandoned => self.become_editing(),
+            Typed::EndOfInput if self.maybe_exit(Verdict::Succeeded) => {}
             Typed::EndOfInput => {
                 self.output
                     .push_lines(b"type poweroff to switch the machine off\n");

@@ -4,7 +4,7 @@ use super::geometry::Kind;
 use super::name::PART_UNITS;
 use super::short_name::ShortName;
 use super::{put, u16_at};
-use crate::base::wall_time::WallTime;
+use crate::base::wall_time::{Calendar, WallTime};
 
 pub const SLOT_BYTES: usize = 32;
 pub const SLOTS_A_SECTOR: usize = 16;
@@ -49,6 +49,18 @@ impl Stamp {
             date: year << 9 | u16::from(at.month) << 5 | u16::from(at.day),
             time: u16::from(at.hour) << 11 | u16::from(at.minute) << 5 | u16::from(at.second / 2),
         }
+    }
+
+    /// `None` for a date that no calendar has.
+    pub fn time(self) -> Option<WallTime> {
+        WallTime::from_calendar(&Calendar {
+            year: 1980 + (self.date >> 9),
+            month: (self.date >> 5 & 0xf) as u8,
+            day: (self.date & 0x1f) as u8,
+            hour: (self.time >> 11) as u8,
+            minute: (self.time >> 5 & 0x3f) as u8,
+            second: 2 * (self.time & 0x1f) as u8,
+        })
     }
 }
 

@@ -225,7 +225,7 @@ impl Files {
     /// When it wants the next step though no disk has answered.
     pub fn next_deadline(&self, now: Instant) -> Option<Instant> {
         let mut works = self.works.iter().flatten();
-        let has_answer = works.any(|work| work.has_answer());
+        let has_answer = works.any(|work| work.has_news());
         (self.has_more || has_answer || self.may_reclaim()).then_some(now)
     }
 

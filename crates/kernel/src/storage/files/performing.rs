@@ -11,6 +11,12 @@ use alloc::boxed::Box;
 impl Files {
     pub const NO_DISK: &str = "no disk is formatted for RayOS; see storage format";
     pub const BUSY: &str = "too many file commands are running; try again later";
+    pub const CHANGED: &str = "the file was changed meanwhile";
+
+    /// Can one more command start?
+    pub fn has_room(&self) -> bool {
+        self.works[..FILE_WORKS_MAX].iter().any(Option::is_none)
+    }
 
     /// Starts a command. The bell rings whenever `show` has something; a file that comes from
     /// elsewhere has none.

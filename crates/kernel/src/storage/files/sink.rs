@@ -52,7 +52,7 @@ impl Files {
             return Some(Err(SinkError::cut_from("the file was given up")));
         };
         if work.take_void() {
-            return Some(Err(SinkError::cut_from("the file was changed meanwhile")));
+            return Some(Err(SinkError::cut_from(Self::CHANGED)));
         }
         if let Err(error) = work.result {
             return Some(Err(SinkError::format(format_args!("{error}"))));

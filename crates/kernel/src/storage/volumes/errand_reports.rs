@@ -3,10 +3,31 @@
 use super::Volumes;
 use super::changes::Change;
 use super::errands::{Served, Wish};
+use super::error::VolumeError;
+use super::objects::Listing;
 use super::pointer::BLOCK_BYTES;
 use super::scrub::{Mode, Progress};
 use crate::base::report::Report;
 use crate::storage::errand::dump_from;
+use alloc::boxed::Box;
+
+/// What an errand has brought, for somebody who makes no report of it.
+pub struct Found {
+    pub block: Box<[u8]>,
+    /// Of the whole value.
+    pub size_bytes: u64,
+    pub listing: Listing,
+}
+
+impl Served {
+    pub fn found(self) -> Result<Found, VolumeError> {
+        Ok(Found {
+            size_bytes: self.result?.bytes,
+            block: self.bytes,
+            listing: self.listing,
+        })
+    }
+}
 
 impl Volumes {
     pub fn report(&self, served: &Served, report: &mut Report) {
@@ -75,6 +96,7 @@ impl Volumes {
                     .text("")
                     .line(format_args!("deleted {key} from {volume}")),
             ),
+            Wish::WriteBlock { .. } | Wish::Object { .. } => {}
             Wish::Scrub => self.report_scrub(report),
         }
     }

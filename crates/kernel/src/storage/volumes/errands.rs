@@ -2,6 +2,8 @@
 //!
 //! Limits: `VOLUME_ERRANDS_MAX` at the same time, a block of memory each.
 
+pub use super::errand_reports::Found;
+
 use super::Volumes;
 use super::changes::{Change, ChangeId};
 use super::error::VolumeError;
@@ -56,14 +58,28 @@ pub enum Wish {
         key: Key,
     },
     Scrub,
+    /// A whole block, or a part of a value of at most a block: for transfers.
+    WriteBlock {
+        volume: Name,
+        offset: u64,
+        bytes: Box<[u8]>,
+        is_synced: bool,
+    },
+    Object {
+        volume: Name,
+        key: Key,
+        act: ObjectAct,
+        bytes: Box<[u8]>,
+    },
 }
 
 impl Wish {
     /// Does it need the directory of the objects, which one has at a time?
     const fn is_of_objects(&self) -> bool {
+        use Wish::{Get, List, Object, Put, Remove};
         matches!(
             self,
-            Self::Put { .. } | Self::Get { .. } | Self::List { .. } | Self::Remove { .. }
+            Put { .. } | Get { .. } | List { .. } | Remove { .. } | Object { .. }
         )
     }
 }
@@ -87,6 +103,14 @@ struct Place {
     number: u64,
     /// What was found, if keys were to be listed.
     listing: Listing,
+}
+
+impl Place {
+    fn fill(&mut self, bytes: &[u8]) {
+        if let Some(buffer) = &mut self.buffer {
+            buffer.bytes_mut()[..bytes.len()].copy_from_slice(bytes);
+        }
+    }
 }
 
 enum State {
@@ -178,6 +202,10 @@ impl Default for Errands {
 }
 
 impl Volumes {
+    pub fn has_room_for_errand(&self) -> bool {
+        self.errands.used() < VOLUME_ERRANDS_MAX
+    }
+
     /// Takes on a wish.
     pub fn start(&mut self, reply: Reply<Served>, wish: Box<Wish>) -> Result<(), &'static str> {
         self.drop_abandoned();
@@ -268,7 +296,9 @@ impl Volumes {
         let listing = core::mem::take(&mut place.listing);
         if let (Some(reply), Some(wish)) = (place.reply.take(), place.wish.take()) {
             let bytes = match (&*wish, &place.buffer) {
-                (Wish::Read { .. } | Wish::Get { .. }, Some(buffer)) => buffer.bytes().into(),
+                (Wish::Read { .. } | Wish::Get { .. } | Wish::Object { .. }, Some(buffer)) => {
+                    buffer.bytes().into()
+                }
                 _ => Box::default(),
             };
             reply.send(Served {
@@ -312,9 +342,7 @@ impl Volumes {
                 self.errand_io(index, volume, *offset, VolumeOperation::Read)
             }
             Wish::Put { volume, key, text } => {
-                if let Some(buffer) = &mut self.errands.places[index].buffer {
-                    buffer.bytes_mut()[..text.len()].copy_from_slice(text.as_bytes());
-                }
+                self.errands.places[index].fill(text.as_bytes());
                 let act = ObjectAct::Put {
                     offset: 0,
                     bytes: text.len(),
@@ -330,6 +358,25 @@ impl Volumes {
             }
             Wish::Remove { volume, key } => {
                 self.errand_object(index, volume, key, ObjectAct::Remove)
+            }
+            Wish::WriteBlock {
+                volume,
+                offset,
+                bytes,
+                is_synced,
+            } => {
+                self.errands.places[index].fill(bytes);
+                let is_synced = *is_synced;
+                self.errand_io(index, volume, *offset, VolumeOperation::Write { is_synced })
+            }
+            Wish::Object {
+                volume,
+                key,
+                act,
+                bytes,
+            } => {
+                self.errands.places[index].fill(bytes);
+                self.errand_object(index, volume, key, act.clone())
             }
             Wish::Scrub => {
                 // Who wants another one waits for the one that runs.

@@ -55,7 +55,7 @@ pub use journal::{Journal, JournalError, Lsn};
 pub use live::VolumeCounters;
 pub use members::MemberState;
 pub use mounting::{Place, Places};
-pub use objects::{Key, ObjectAct};
+pub use objects::{Key, Listing, ObjectAct};
 pub use pointer::{BLOCK_BYTES, BLOCK_SECTORS};
 pub use request::{Asker, VolumeDone, VolumeId, VolumeOperation, VolumeRequest};
 pub use row::{Kind, Limits, Name, PoolRow, RowError, is_name};

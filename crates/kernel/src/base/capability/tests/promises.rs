@@ -42,7 +42,7 @@ fn at_boot_people_and_the_kernel_hold_everything_and_all_others_nothing() {
     for subject in Subject::all() {
         let holds_all = match subject {
             Subject::Tenant(tenant) => tenant == Tenant::KERNEL,
-            Subject::Console(_) | Subject::Api => true,
+            Subject::Console(_) | Subject::Api | Subject::Ssh => true,
             Subject::Visitor => false,
         };
         for capability in Capability::ALL {

@@ -18,7 +18,7 @@ fn every_subject_is_in_the_context_of_its_name() {
     for subject in Subject::all() {
         let context = policy.resolve(policy.context_of(subject)).unwrap();
         let expected = match subject {
-            Subject::Console(_) => "operator".to_string(),
+            Subject::Console(_) | Subject::Ssh => "operator".to_string(),
             subject => subject.to_string(),
         };
         assert_eq!(context.name.to_string(), expected);

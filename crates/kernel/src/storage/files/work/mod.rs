@@ -172,6 +172,11 @@ impl Work {
         self.by.is_some() && (self.is_ended() || is_asked && self.is_idle())
     }
 
+    /// The same, unless its bell has rung already: a slow reader or writer must not keep the loop turning.
+    pub fn has_news(&self) -> bool {
+        self.has_answer() && !self.bell.as_ref().is_some_and(Reply::is_untaken)
+    }
+
     pub const fn is_ended(&self) -> bool {
         matches!(self.phase, Phase::Ended) && !self.is_committing
     }

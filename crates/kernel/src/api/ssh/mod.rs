@@ -1,0 +1,387 @@
+//! The SSH server: who may log in, the host's key, and its turn in a tick.
+//!
+//! Invariants: without an authorised key nothing listens and nothing is allocated; a host key on the disk is never
+//! replaced.
+
+mod client;
+mod commands;
+mod server;
+mod sftp;
+
+use crate::base::digest::{Digest, sha256};
+use crate::base::fixed::Text;
+use crate::base::job::Order;
+use crate::base::log::Level;
+use crate::base::measurement::Visit;
+use crate::base::metric::Usage;
+use crate::base::subject::Subject;
+use crate::base::time::{Duration, Instant};
+use crate::cluster::Cluster;
+use crate::net::network::Network;
+use crate::net::stream::ServicePorts;
+use crate::security::Security;
+use crate::security::audit::{self, Event, Kind, Outcome, Verb};
+use crate::security::offenders::household;
+use crate::storage::Storage;
+use crate::subsystem::{Answer, Around, Entry, Login, Saved, SharedPipe, Subsystem};
+use alloc::boxed::Box;
+use alloc::string::{String, ToString};
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+use client::Notice;
+use rayos_ssh::{Fingerprint, HostKey, Program};
+use server::Server;
+use sftp::Transfers;
+
+limits! {
+    /// Keys that may log in by SSH.
+    SSH_KEYS_MAX = 64;
+    /// Shells, commands and transfers by SSH; as many connections may be logged in.
+    SSH_SESSIONS_MAX = 16;
+    /// SSH clients that have not logged in yet; a new one displaces one of them.
+    SSH_STRANGERS_MAX = 32;
+    /// Key exchanges and signatures that are computed at a time; the other jobs are left to others.
+    SSH_JOBS_MAX = 2;
+    /// Files that SFTP has open; the other operations on files are left to commands.
+    SSH_OPEN_FILES_MAX = 2;
+}
+const _: () = assert!(SSH_OPEN_FILES_MAX < crate::limits::FILE_WORKS_MAX);
+
+pub const ENTRY: Entry = Entry {
+    commands: &[commands::ROWS],
+    limits: &[OWN],
+    ..Entry::of(|around| Box::new(Ssh::new(around)))
+};
+
+const PORT: u16 = 22;
+/// About what a key exchange takes.
+const COST: Duration = Duration::from_millis(1);
+/// How long the port stays closed while the disk with the host key is being read.
+const DISK_PATIENCE: Duration = Duration::from_secs(10);
+/// More than a session takes with its window full.
+const SESSION_BYTES: usize = 768 * 1024;
+const NO_ENTROPY: &str = "SSH needs a source of random numbers";
+
+counters! {
+    /// What became of SSH clients.
+    struct SshCounters: "ssh" {
+        /// Connections that were accepted.
+        connections,
+        /// Clients that logged in.
+        logins,
+        /// Keys that were not authorised, and wrong signatures.
+        keys_refused,
+        /// Connections that ended because the client broke the protocol or shares no algorithm.
+        protocol_errors,
+        /// Connections and transfers that ended because the client was silent.
+        timed_out,
+        /// Clients that had not logged in, and made room for a new one.
+        displaced,
+        /// Sessions that were started.
+        sessions,
+        /// Connections and sessions for which there was no room or no memory.
+        refused,
+        /// Key exchanges after the first of a connection.
+        rekeys,
+    }
+}
+
+struct AuthorizedKey {
+    fingerprint: Fingerprint,
+    comment: String,
+    /// It is from `ssh-key=`, and so is not saved.
+    is_setting: bool,
+}
+
+#[derive(Default)]
+enum State {
+    #[default]
+    Off,
+    /// For the disk with the host key, until then at most.
+    Waiting(Instant),
+    Failed(&'static str),
+    Listening(Box<Server>),
+}
+
+#[derive(Default)]
+pub struct Ssh {
+    keys: Vec<AuthorizedKey>,
+    /// Of the host key, once there is one.
+    seed: Option<Digest>,
+    /// The disk in use has given its settings back, so it keeps ours.
+    is_restored: bool,
+    state: State,
+    ports: ServicePorts,
+    /// With the number of the client that waits for each.
+    jobs: Vec<(u64, Answer<rayos_ssh::Outcome>)>,
+    transfers: Transfers,
+    is_powering_off: bool,
+    counters: SshCounters,
+}
+
+impl Ssh {
+    fn new(around: &Around) -> Self {
+        let keys = around
+            .boot()
+            .config
+            .ssh_keys
+            .iter()
+            .map(|key| AuthorizedKey {
+                fingerprint: *key,
+                comment: String::new(),
+                is_setting: true,
+            });
+        Self {
+            keys: keys.collect(),
+            ..Self::default()
+        }
+    }
+
+    /// Says whether it is new.
+    fn add(&mut self, fingerprint: Fingerprint, comment: String) -> Result<bool, &'static str> {
+        if self.is_authorized(&fingerprint) {
+            return Ok(false);
+        }
+        if self.keys.len() >= SSH_KEYS_MAX {
+            return Err("too many keys; remove one with ssh remove");
+        }
+        self.keys.push(AuthorizedKey {
+            fingerprint,
+            comment,
+            is_setting: false,
+        });
+        Ok(true)
+    }
+
+    fn is_authorized(&self, key: &Fingerprint) -> bool {
+        self.keys.iter().any(|it| it.fingerprint == *key)
+    }
+
+    fn server(&self) -> Option<&Server> {
+        match &self.state {
+            State::Listening(server) => Some(server),
+            _ => None,
+        }
+    }
+
+    /// Opens the port with the first key, and closes it once the clients of the last one have left.
+    fn follow_keys(&mut self, around: &mut Around) {
+        match (&self.state, self.keys.is_empty()) {
+            (State::Listening(server), true) if server.clients.is_empty() => {
+                around
+                    .get_mut::<Network>()
+                    .close_service(&mut self.ports, PORT);
+                self.state = State::Off;
+            }
+            (State::Listening(_), _) | (State::Failed(_), false) => {}
+            (_, true) => self.state = State::Off,
+            (_, false) if !around.is_listening() => {}
+            (State::Off, false) => {
+                self.state = State::Waiting(around.now() + DISK_PATIENCE);
+                self.follow_keys(around);
+            }
+            (State::Waiting(until), false) => {
+                let storage = around.get::<Storage>();
+                let has_disk = storage.is_preparing() || storage.home.logs().is_some();
+                if self.is_restored || !has_disk || around.now() >= *until {
+                    self.state = self.open(around).unwrap_or_else(|reason| {
+                        around.note(Level::Error, "ssh", format_args!("{reason}"));
+                        State::Failed(reason)
+                    });
+                }
+            }
+        }
+    }
+
+    fn open(&mut self, around: &mut Around) -> Result<State, &'static str> {
+        let mut random = Digest::default();
+        if !around.machine.entropy(&mut random) {
+            return Err(NO_ENTROPY);
+        }
+        let derived = cluster_seed(around).filter(|_| !self.is_restored);
+        let host = HostKey::new(self.seed.get_or_insert(derived.unwrap_or(random)));
+        around.is_unsaved = true;
+        around
+            .get_mut::<Network>()
+            .open_port(&mut self.ports, PORT, 2 * SSH_STRANGERS_MAX)?;
+        let text = format_args!("listening on port {PORT}, host key {}", host.fingerprint());
+        around.note(Level::Info, "ssh", text);
+        Ok(State::Listening(Box::new(Server::new(Arc::new(host)))))
+    }
+
+    fn serve(&mut self, around: &mut Around) {
+        let State::Listening(server) = &mut self.state else {
+            return;
+        };
+        let mut notices = Vec::new();
+        let keys = &self.keys;
+        let mut turn = client::Turn {
+            now: around.now(),
+            is_authorized: &|key| keys.iter().any(|it| it.fingerprint == *key),
+            has_keys: !keys.is_empty(),
+            is_powering_off: self.is_powering_off,
+            counters: &mut self.counters,
+            notices: &mut notices,
+        };
+        self.jobs.retain(|(number, answer)| {
+            let outcome = answer
+                .take()
+                .map(|it| server.on_outcome(*number, it.ok(), &mut turn));
+            outcome.is_none()
+        });
+        around.with(|network: &mut Network, around| {
+            network.with_open_streams(turn.now, &self.ports, |streams| {
+                let mut random = || (around.spare_bytes() > SESSION_BYTES).then(|| around.seed());
+                server.step(streams, &mut random, &mut turn);
+            });
+        });
+        while self.jobs.len() < SSH_JOBS_MAX
+            && around.jobs.has_room()
+            && let Some((number, work)) = server.take_work()
+        {
+            match around.start_job(Order::usual(COST), move || work.run()) {
+                Ok(answer) => self.jobs.push((number, answer)),
+                Err(_) => server.on_outcome(number, None, &mut turn),
+            }
+        }
+        notices
+            .into_iter()
+            .for_each(|notice| self.on_notice(notice, around));
+    }
+
+    fn on_notice(&mut self, notice: Notice, around: &mut Around) {
+        let login = |from: &str| Event::new(Kind::Security, Verb::LogIn, from);
+        let event = match notice {
+            Notice::LoggedIn(from, key) => login(&from.to_string())
+                .by(Subject::Ssh)
+                .level(audit::Level::Notice)
+                .outcome(Outcome::Allowed)
+                .text(format_args!("key {key}")),
+            // Without the key, so that a flood of them shares one entry a second.
+            Notice::Refused(from) => login(&household(from).to_string())
+                .by(Subject::Visitor)
+                .level(audit::Level::Warning)
+                .outcome(Outcome::Denied)
+                .text(format_args!("ssh key not accepted")),
+            Notice::Line(key, line) => {
+                let key = Text::<20>::format(format_args!("{key}"));
+                Event::line_at(Subject::Ssh, &key, &line)
+            }
+            Notice::Failed(from, error) => {
+                return around.note(Level::Debug, "ssh", format_args!("{from}: {error}"));
+            }
+            Notice::Started(pipe, program, has_terminal) => {
+                return self.start(pipe, program, has_terminal, around);
+            }
+        };
+        let now = around.now();
+        around.get_mut::<Security>().audit.append(now, event);
+    }
+
+    fn start(
+        &mut self,
+        pipe: SharedPipe,
+        program: Program,
+        has_terminal: bool,
+        around: &mut Around,
+    ) {
+        let running = self.server().map_or(0, Server::sessions_running);
+        // Sessions of this tick have not taken their memory yet.
+        let bytes = SESSION_BYTES * (1 + around.logins.len());
+        if running.max(self.transfers.count() + 1) > SSH_SESSIONS_MAX
+            || around.spare_bytes() < bytes
+        {
+            self.counters.refused += 1;
+            return client::refuse(
+                &pipe,
+                "too many sessions, or too little memory; try again later",
+            );
+        }
+        self.counters.sessions += 1;
+        let script = match program {
+            Program::Sftp => return self.transfers.start(pipe, around),
+            Program::Shell => None,
+            Program::Command(script) => Some(script),
+        };
+        around.logins.push(Login {
+            pipe,
+            subject: Subject::Ssh,
+            has_terminal,
+            script,
+        });
+    }
+}
+
+/// A node without a disk has the same host key at every boot, like its certificate authority.
+fn cluster_seed(around: &Around) -> Option<Digest> {
+    let cluster = around.get::<Cluster>();
+    Some(sha256(&[
+        b"rayos ssh host key",
+        &cluster.authority_secret()?,
+        &[cluster.node()?],
+    ]))
+}
+
+impl Subsystem for Ssh {
+    fn step(&mut self, around: &mut Around) {
+        self.serve(around);
+        self.follow_keys(around);
+        self.transfers.drop_ended(around.now());
+    }
+
+    fn send(&mut self, around: &mut Around) {
+        self.step(around);
+    }
+
+    fn next_deadline(&self, around: &Around) -> Option<Instant> {
+        match &self.state {
+            State::Off | State::Failed(_) => None,
+            State::Waiting(until) => Some(*until),
+            State::Listening(server) => server.next_deadline(around.now()),
+        }
+    }
+
+    fn visit_usages(&self, _: &Around, visit: &mut dyn FnMut(&Usage)) {
+        let (sessions, strangers) = self
+            .server()
+            .map_or((0, 0), |it| (it.sessions_running(), it.strangers()));
+        visit(&usage!(SSH_KEYS_MAX, used: self.keys.len()));
+        visit(&usage!(SSH_SESSIONS_MAX, used: sessions, refused: self.counters.refused));
+        visit(&usage!(SSH_STRANGERS_MAX, used: strangers).ring());
+        visit(&usage!(SSH_JOBS_MAX, used: self.jobs.len()).ring());
+        visit(&usage!(SSH_OPEN_FILES_MAX, used: self.transfers.open_files()).ring());
+    }
+
+    fn visit_measurements(&self, _: &Around, visit: &mut Visit<'_>) {
+        self.counters.visit(&[], visit);
+    }
+
+    fn save(&self, saved: &mut Saved) {
+        let added = self.keys.iter().filter(|it| !it.is_setting);
+        saved.put("ssh keys", added.map(|it| (it.fingerprint.0, &it.comment)));
+        saved.put("ssh host key", self.seed.iter());
+    }
+
+    fn restore(&mut self, around: &mut Around, saved: &Saved) {
+        self.is_restored = true;
+        saved.restore("ssh keys", around, |_, (key, comment)| {
+            self.add(Fingerprint(key), comment).map(drop)
+        });
+        saved.restore("ssh host key", around, |_, seed: Digest| {
+            self.seed = Some(seed);
+            if let State::Listening(server) = &mut self.state {
+                server.host = Arc::new(HostKey::new(&seed));
+            }
+            Ok::<_, &str>(())
+        });
+    }
+
+    fn settle(&mut self) {
+        self.is_powering_off = true;
+    }
+
+    /// Clients learn how their command ended before the power goes.
+    fn is_settled(&self, _: &Around) -> bool {
+        self.server().is_none_or(|it| it.clients.is_empty())
+    }
+}

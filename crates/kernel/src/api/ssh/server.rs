@@ -1,0 +1,161 @@
+//! The table of SSH clients: who gets a place, and whose arithmetic is next.
+//!
+//! Invariants: a newcomer always gets a place, at the cost of a stranger from the address with the most; who has logged
+//! in is never displaced.
+
+use super::client::{Client, End, Turn};
+use super::{PORT, SSH_SESSIONS_MAX, SSH_STRANGERS_MAX};
+use crate::base::digest::Digest;
+use crate::base::time::Instant;
+use crate::net::fairness;
+use crate::net::stream::Streams;
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+use core::cmp::Reverse;
+use rayos_ssh::{Connection, HostKey, Outcome, Work};
+
+/// Few enough that a newcomer is heard before a flood can displace it.
+const ACCEPTS_A_STEP: usize = 4;
+
+pub struct Server {
+    pub host: Arc<HostKey>,
+    pub clients: Vec<Client>,
+    /// Something has moved, so more may.
+    has_moved: [bool; 2],
+}
+
+impl Server {
+    pub const fn new(host: Arc<HostKey>) -> Self {
+        Self {
+            host,
+            clients: Vec::new(),
+            has_moved: [false; 2],
+        }
+    }
+
+    /// `random` gives nothing if there is no memory for another connection.
+    pub fn step(
+        &mut self,
+        streams: &mut dyn Streams,
+        random: &mut dyn FnMut() -> Option<Digest>,
+        turn: &mut Turn<'_>,
+    ) {
+        let mut has_moved = self.accept(streams, random, turn);
+        self.clients.retain_mut(|client| {
+            let stepped = client.step(streams, turn);
+            has_moved |= stepped != Ok(false);
+            stepped
+                .map_err(|end| client.close(end, streams, turn))
+                .is_ok()
+        });
+        if self.clients.is_empty() {
+            self.clients = Vec::new();
+        }
+        // There are two steps in a tick.
+        self.has_moved = [has_moved, self.has_moved[0]];
+    }
+
+    pub fn next_deadline(&self, now: Instant) -> Option<Instant> {
+        match self.has_moved.contains(&true) {
+            true => Some(now),
+            false => self.clients.iter().map(Client::deadline).min(),
+        }
+    }
+
+    fn accept(
+        &mut self,
+        streams: &mut dyn Streams,
+        random: &mut dyn FnMut() -> Option<Digest>,
+        turn: &mut Turn<'_>,
+    ) -> bool {
+        for count in 0..ACCEPTS_A_STEP {
+            let Some(stream) = streams.accept(PORT) else {
+                return count > 0;
+            };
+            turn.counters.connections += 1;
+            let (Some(peer), Some(random)) = (streams.remote(stream), random()) else {
+                turn.counters.refused += 1;
+                streams.abort(stream);
+                streams.release(stream);
+                continue;
+            };
+            if self.strangers() >= SSH_STRANGERS_MAX {
+                self.displace(streams, turn);
+            }
+            streams.set_no_delay(stream);
+            let connection = Connection::new(self.host.clone(), random);
+            let number = turn.counters.connections;
+            self.clients.push(Client::new(
+                number,
+                stream,
+                peer.address,
+                connection,
+                turn.now,
+            ));
+        }
+        true
+    }
+
+    /// Of the address with the most strangers, the oldest of those that have come least far.
+    fn displace(&mut self, streams: &mut dyn Streams, turn: &mut Turn<'_>) {
+        let strangers = self
+            .clients
+            .iter()
+            .enumerate()
+            .filter(|(_, it)| it.key.is_none());
+        let victim = strangers.min_by_key(|(_, it)| {
+            (
+                Reverse(self.crowd_of(it)),
+                it.connection.progress(),
+                it.number,
+            )
+        });
+        if let Some((index, _)) = victim {
+            self.clients
+                .remove(index)
+                .close(End::Displaced, streams, turn);
+        }
+    }
+
+    /// How many strangers are from its address; 0 for who has logged in.
+    fn crowd_of(&self, client: &Client) -> usize {
+        let origin = |it: &Client| it.key.is_none().then(|| fairness::Client::of(it.peer));
+        let own = origin(client);
+        self.clients
+            .iter()
+            .filter(|it| own.is_some() && origin(it) == own)
+            .count()
+    }
+
+    /// The work of the address with the fewest strangers, and the number of its client.
+    pub fn take_work(&mut self) -> Option<(u64, Work)> {
+        let waiting = self
+            .clients
+            .iter()
+            .enumerate()
+            .filter(|(_, it)| it.connection.has_work());
+        let (index, _) = waiting.min_by_key(|(_, it)| (self.crowd_of(it), it.number))?;
+        let client = &mut self.clients[index];
+        Some((client.number, client.connection.take_work()?))
+    }
+
+    /// `None` if the work was not done.
+    pub fn on_outcome(&mut self, number: u64, outcome: Option<Outcome>, turn: &mut Turn<'_>) {
+        let is_full = self.clients.len() - self.strangers() >= SSH_SESSIONS_MAX;
+        if let Some(client) = self.clients.iter_mut().find(|it| it.number == number) {
+            client.on_outcome(outcome, is_full, turn);
+            self.has_moved[0] = true;
+        }
+    }
+
+    pub fn strangers(&self) -> usize {
+        self.clients.iter().filter(|it| it.key.is_none()).count()
+    }
+
+    pub fn sessions_running(&self) -> usize {
+        let seats = self.clients.iter().flat_map(|it| &it.seats);
+        seats
+            .filter(|it| it.pipe.borrow().verdict.is_none())
+            .count()
+    }
+}

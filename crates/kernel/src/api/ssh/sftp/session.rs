@@ -1,0 +1,285 @@
+//! One SFTP session: answers its requests one after the other.
+
+use super::download::Download;
+use super::place::{self, Place, Use, unsupported};
+use super::upload::Upload;
+use super::{Hold, OpenPaths};
+use crate::base::console::Console;
+use crate::base::verdict::Verdict;
+use crate::base::wall_time::WallTime;
+use crate::storage::files::Act;
+use crate::subsystem::{Answer, Cx, Failure, SharedPipe, question};
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::{IntoIter, Vec};
+use rayos_ssh::sftp::{Attributes, Mode, Name, REQUEST_BYTES_MAX, Request, Response, Status};
+
+const LENGTH_BYTES: usize = 4;
+const NAMES_AN_ANSWER: usize = 32;
+const BAD_HANDLE: &str = "invalid handle";
+const _: () = assert!(LENGTH_BYTES + REQUEST_BYTES_MAX <= rayos_ssh::WINDOW_BYTES * 3 / 4);
+
+enum OpenFile {
+    Reading(Download),
+    Writing(Upload),
+}
+
+pub struct Session {
+    pipe: SharedPipe,
+    rung: Answer<()>,
+    open: OpenPaths,
+    /// Each with its handle.
+    file: Option<(u32, OpenFile, Hold)>,
+    directory: Option<(u32, IntoIter<Name>)>,
+    handles: u32,
+    /// The last failure that went to the client's standard error.
+    told: String,
+}
+
+impl Session {
+    pub fn new(pipe: SharedPipe, open: OpenPaths) -> Self {
+        let (bell, rung) = question();
+        pipe.borrow_mut().bell = Some(bell);
+        Self {
+            pipe,
+            rung,
+            open,
+            file: None,
+            directory: None,
+            handles: 0,
+            told: String::new(),
+        }
+    }
+
+    pub async fn serve(mut self, cx: &mut Cx) {
+        let verdict = loop {
+            let packet = match self.next_packet().await {
+                Ok(packet) => packet,
+                Err(verdict) => break verdict,
+            };
+            let Some((id, request)) = Request::parse(&packet) else {
+                break Verdict::Malformed;
+            };
+            let response = match request {
+                Ok(request) => {
+                    // Clients make directories without looking whether they exist.
+                    let is_quiet = matches!(request, Request::MakeDirectory(_));
+                    let answered = self.answer(cx, request).await;
+                    answered.unwrap_or_else(|failure| self.refuse(failure, is_quiet))
+                }
+                Err(error) => Response::Status(Status::BadMessage, error.to_string()),
+            };
+            self.pipe.borrow_mut().output.extend(response.emit(id));
+        };
+        if let Some((_, OpenFile::Writing(upload), _hold)) = self.file.take() {
+            upload.give_up(cx).await;
+        }
+        self.pipe.borrow_mut().verdict = Some(verdict);
+    }
+
+    async fn next_packet(&mut self) -> Result<Vec<u8>, Verdict> {
+        loop {
+            if let Some(packet) = self.take_packet()? {
+                return Ok(packet);
+            }
+            self.rung.next().await.map_err(|_| Verdict::Failed)?;
+        }
+    }
+
+    /// The next request, once it is whole and there is room for its answer; or how the session ends.
+    fn take_packet(&self) -> Result<Option<Vec<u8>>, Verdict> {
+        let mut pipe = self.pipe.borrow_mut();
+        let head = pipe.input.iter().take(LENGTH_BYTES);
+        let length = head.fold(0, |length, byte| length << 8 | usize::from(*byte));
+        if pipe.is_gone || length > REQUEST_BYTES_MAX {
+            return Err(Verdict::Malformed);
+        }
+        if pipe.input.len() < LENGTH_BYTES + length {
+            return if pipe.has_input_ended {
+                Err(Verdict::Succeeded)
+            } else {
+                Ok(None)
+            };
+        }
+        let has_room = pipe.write_space() > 0;
+        Ok(has_room.then(|| {
+            pipe.input
+                .drain(..LENGTH_BYTES + length)
+                .skip(LENGTH_BYTES)
+                .collect()
+        }))
+    }
+
+    /// OpenSSH shows only the status, so the reason goes to the standard error as well.
+    fn refuse(&mut self, failure: Failure, is_quiet: bool) -> Response {
+        let status = place::status_of(&failure);
+        if status != Status::NotFound && !is_quiet && failure.text != self.told {
+            self.told.clone_from(&failure.text);
+            self.pipe
+                .borrow_mut()
+                .errors
+                .extend(format!("error: {}\n", self.told).as_bytes());
+        }
+        Response::Status(status, failure.text)
+    }
+
+    async fn answer(&mut self, cx: &mut Cx, request: Request<'_>) -> Result<Response, Failure> {
+        match request {
+            Request::Init => return Ok(Response::Version),
+            Request::RealPath(path) => {
+                return Ok(names([place::directory(&place::absolute(path))]));
+            }
+            Request::Stat(path) => {
+                let place = Place::find(cx, path, Use::List).await?;
+                return place.stat(cx).await.map(Response::Attributes);
+            }
+            Request::Open(path, mode) => return self.open_file(cx, path, mode).await,
+            Request::OpenDirectory(path) => return self.open_directory(cx, path).await,
+            Request::ReadDirectory(handle) => return self.read_directory(handle),
+            Request::StatOpen(handle) => {
+                return Ok(Response::Attributes(self.file(handle)?.attributes()));
+            }
+            Request::Read {
+                handle,
+                offset,
+                bytes,
+            } => {
+                let OpenFile::Reading(download) = self.file(handle)? else {
+                    return Err(unsupported("the file is open for writing"));
+                };
+                return Ok(download
+                    .read(cx, offset, bytes)
+                    .await?
+                    .map_or_else(end, Response::Data));
+            }
+            Request::Write {
+                handle,
+                offset,
+                bytes,
+            } => self.upload(handle)?.write(cx, offset, bytes).await?,
+            Request::SetStatOpen(handle, Some(size)) => self.upload(handle)?.set_size(size)?,
+            // There are no owners and permissions, and the time is that of writing.
+            Request::SetStat(_, None) | Request::SetStatOpen(_, None) => {}
+            Request::Close(handle) => self.close(cx, handle).await?,
+            Request::Remove(path) => {
+                Place::find(cx, path, Use::Remove)
+                    .await?
+                    .change(cx, Act::Remove)
+                    .await?
+            }
+            Request::MakeDirectory(path) => {
+                let place = Place::find(cx, path, Use::MakeDirectory).await?;
+                place.change(cx, Act::MakeDirectory).await?;
+            }
+            Request::Rename(from, to) => {
+                let from = Place::find(cx, from, Use::Move).await?;
+                if let Place::File(to) = Place::find(cx, to, Use::Move).await? {
+                    from.change(cx, Act::Move { to: to.into() }).await?;
+                }
+            }
+            Request::SetStat(_, Some(_)) | Request::Unsupported => {
+                return Err(unsupported("not supported"));
+            }
+        }
+        Ok(Response::Status(Status::Ok, String::new()))
+    }
+
+    fn next_handle(&mut self) -> u32 {
+        self.handles = self.handles.wrapping_add(1);
+        self.handles
+    }
+
+    async fn open_file(
+        &mut self,
+        cx: &mut Cx,
+        path: &str,
+        mode: Mode,
+    ) -> Result<Response, Failure> {
+        if self.file.is_some() {
+            return Err("a session can have only one file open".into());
+        }
+        let place = Place::find(cx, path, if mode.writes { Use::Write } else { Use::Read }).await?;
+        let hold = Hold::take(cx, &self.open, &place::absolute(path), &self.pipe).await?;
+        let file = match mode.writes {
+            true => OpenFile::Writing(Upload::open(cx, place, mode).await?),
+            false => OpenFile::Reading(Download::open(cx, place).await?),
+        };
+        self.told.clear();
+        self.file = Some((self.next_handle(), file, hold));
+        Ok(Response::Handle(self.handles))
+    }
+
+    async fn open_directory(&mut self, cx: &mut Cx, path: &str) -> Result<Response, Failure> {
+        if self.directory.is_some() {
+            return Err("a session can have only one directory open".into());
+        }
+        let entries = Place::find(cx, path, Use::List).await?.list(cx).await?;
+        self.directory = Some((self.next_handle(), entries.into_iter()));
+        Ok(Response::Handle(self.handles))
+    }
+
+    fn read_directory(&mut self, handle: u32) -> Result<Response, Failure> {
+        let (_, entries) = self
+            .directory
+            .as_mut()
+            .filter(|it| it.0 == handle)
+            .ok_or(BAD_HANDLE)?;
+        Ok(match entries.len() {
+            0 => end(),
+            _ => names(entries.take(NAMES_AN_ANSWER)),
+        })
+    }
+
+    fn file(&mut self, handle: u32) -> Result<&mut OpenFile, Failure> {
+        Ok(&mut self
+            .file
+            .as_mut()
+            .filter(|it| it.0 == handle)
+            .ok_or(BAD_HANDLE)?
+            .1)
+    }
+
+    fn upload(&mut self, handle: u32) -> Result<&mut Upload, Failure> {
+        match self.file(handle)? {
+            OpenFile::Writing(upload) => Ok(upload),
+            OpenFile::Reading(_) => Err("the file is open for reading".into()),
+        }
+    }
+
+    async fn close(&mut self, cx: &mut Cx, handle: u32) -> Result<(), Failure> {
+        if self.directory.take_if(|it| it.0 == handle).is_some() {
+            return Ok(());
+        }
+        match self.file.take_if(|it| it.0 == handle).ok_or(BAD_HANDLE)? {
+            (_, OpenFile::Writing(upload), _hold) => upload.close(cx).await,
+            _ => Ok(()),
+        }
+    }
+}
+
+impl OpenFile {
+    const fn attributes(&self) -> Attributes {
+        match self {
+            Self::Reading(download) => download.attributes,
+            Self::Writing(upload) => Attributes {
+                size_bytes: Some(upload.received),
+                modified_unix_secs: None,
+            },
+        }
+    }
+}
+
+const fn end() -> Response {
+    Response::Status(Status::End, String::new())
+}
+
+fn names(entries: impl IntoIterator<Item = Name>) -> Response {
+    let dated = entries.into_iter().map(|entry| {
+        let time = entry
+            .attributes
+            .modified_unix_secs
+            .map(|secs| WallTime::from_secs(secs.into()));
+        (entry, time.map_or("unknown".into(), |it| it.to_string()))
+    });
+    Response::Names(dated.collect())
+}

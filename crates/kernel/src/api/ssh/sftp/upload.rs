@@ -1,0 +1,170 @@
+//! A file that SFTP writes, from the front to the back.
+//!
+//! Invariant: a file or a value is replaced when it is closed, whole or not at all. A block volume is written in place.
+
+use super::place::{Place, status_of, unsupported};
+use super::{files, volumes};
+use crate::storage::fat::FatError;
+use crate::storage::files::Act;
+use crate::storage::volumes::{BLOCK_BYTES, ObjectAct, Wish};
+use crate::subsystem::{Cx, Failure};
+use alloc::string::String;
+use alloc::vec::Vec;
+use rayos_ssh::sftp::{Mode, Status};
+
+const ONLY_WHOLE: &str = "files can only be written whole, from the beginning";
+
+pub struct Upload {
+    place: Place,
+    work: Option<files::Work>,
+    pub received: u64,
+    /// The last bytes for a volume: whether they are the end shows only later.
+    pending: Vec<u8>,
+    /// The size that the client expects in the end, at least.
+    expected: u64,
+    failure: Option<String>,
+}
+
+impl Upload {
+    pub async fn open(cx: &mut Cx, place: Place, mode: Mode) -> Result<Self, Failure> {
+        let old = match place.stat(cx).await {
+            Ok(_) if mode.is_exclusive => return Err(FatError::Exists.into()),
+            Ok(attributes) => attributes.size_bytes.ok_or(FatError::IsADirectory)?,
+            Err(failure) if mode.creates && status_of(&failure) == Status::NotFound => 0,
+            Err(failure) => return Err(failure),
+        };
+        let kept = if mode.truncates { 0 } else { old };
+        if mode.appends && kept > 0 {
+            return Err(unsupported(ONLY_WHOLE));
+        }
+        let mut work = None;
+        if let Place::File(path) = &place {
+            // A missing directory is an error of opening.
+            work.insert(files::Work::start(cx, path, Act::Receive).await?)
+                .write(cx, &[])
+                .await?;
+        }
+        Ok(Self {
+            place,
+            work,
+            received: 0,
+            pending: Vec::new(),
+            expected: kept,
+            failure: None,
+        })
+    }
+
+    /// `scp` does not truncate when it opens, but behind its last write.
+    pub fn set_size(&mut self, size: u64) -> Result<(), Failure> {
+        if size < self.received {
+            return self.remember(Err(unsupported(ONLY_WHOLE)));
+        }
+        self.expected = size;
+        Ok(())
+    }
+
+    pub async fn write(&mut self, cx: &mut Cx, offset: u64, bytes: &[u8]) -> Result<(), Failure> {
+        self.check()?;
+        let written = match offset == self.received {
+            true => self.append(cx, bytes).await,
+            false => Err(unsupported(ONLY_WHOLE)),
+        };
+        self.remember(written)
+    }
+
+    fn remember(&mut self, result: Result<(), Failure>) -> Result<(), Failure> {
+        result.inspect_err(|failure| self.failure = Some(failure.text.clone()))
+    }
+
+    fn check(&self) -> Result<(), Failure> {
+        self.failure
+            .as_ref()
+            .map_or(Ok(()), |text| Err(text.into()))
+    }
+
+    async fn append(&mut self, cx: &mut Cx, bytes: &[u8]) -> Result<(), Failure> {
+        self.received += bytes.len() as u64;
+        if let Some(work) = &mut self.work {
+            return work.write(cx, bytes).await;
+        }
+        self.pending.extend_from_slice(bytes);
+        while self.pending.len() > BLOCK_BYTES {
+            self.store_block(cx, false).await?;
+        }
+        Ok(())
+    }
+
+    async fn store_block(&mut self, cx: &mut Cx, is_last: bool) -> Result<(), Failure> {
+        let offset = self.received - self.pending.len() as u64;
+        let count = self.pending.len().min(BLOCK_BYTES);
+        let mut block: Vec<u8> = self.pending.drain(..count).collect();
+        match &self.place {
+            Place::Key(volume, key) => {
+                let act = ObjectAct::Put {
+                    offset,
+                    bytes: count,
+                    is_last,
+                };
+                volumes::on_key(cx, volume, key, act, &block).await?;
+            }
+            Place::Blocks(volume, _) if count > 0 => {
+                let volume = volume.clone();
+                if count < BLOCK_BYTES {
+                    let read = Wish::Read {
+                        volume: volume.clone(),
+                        offset,
+                        bytes: BLOCK_BYTES,
+                    };
+                    block.extend(volumes::ask(cx, read).await?.block.iter().skip(count));
+                }
+                let (bytes, is_synced) = (block.into(), is_last);
+                volumes::ask(
+                    cx,
+                    Wish::WriteBlock {
+                        volume,
+                        offset,
+                        bytes,
+                        is_synced,
+                    },
+                )
+                .await?;
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Answers once everything is safe on the disk.
+    pub async fn close(mut self, cx: &mut Cx) -> Result<(), Failure> {
+        let finished = self.finish(cx).await;
+        if finished.is_err() {
+            self.give_up(cx).await;
+        }
+        finished
+    }
+
+    async fn finish(&mut self, cx: &mut Cx) -> Result<(), Failure> {
+        self.check()?;
+        if self.received < self.expected && !matches!(self.place, Place::Blocks(..)) {
+            return Err(unsupported(ONLY_WHOLE));
+        }
+        match &mut self.work {
+            Some(work) => work.finish(cx).await,
+            None => self.store_block(cx, true).await,
+        }
+    }
+
+    /// Beginning a value anew frees what was written of it. If that fails, the key's next put does.
+    pub async fn give_up(self, cx: &mut Cx) {
+        if let Place::Key(volume, key) = &self.place
+            && self.received > BLOCK_BYTES as u64
+        {
+            let act = ObjectAct::Put {
+                offset: 0,
+                bytes: 0,
+                is_last: false,
+            };
+            let _ = volumes::on_key(cx, volume, key, act, &[]).await;
+        }
+    }
+}

@@ -1,0 +1,94 @@
+//! Sessions that come and go: what a subsystem with a remote client shares with the shell.
+
+use super::Reply;
+use crate::base::console::{Console, ConsoleView};
+use crate::base::subject::Subject;
+use crate::base::verdict::Verdict;
+use alloc::collections::VecDeque;
+use alloc::rc::Rc;
+use alloc::string::String;
+use core::cell::RefCell;
+
+/// More output is not taken until the client has got some.
+const OUTPUT_BYTES: usize = 32 * 1024;
+
+/// Asks for a session; the kernel takes it from `Around::logins`.
+pub struct Login {
+    pub pipe: SharedPipe,
+    pub subject: Subject,
+    pub has_terminal: bool,
+    /// Lines to run instead of those of the input.
+    pub script: Option<String>,
+}
+
+pub type SharedPipe = Rc<RefCell<Pipe>>;
+
+/// Between a client and the program that serves it.
+#[derive(Default)]
+pub struct Pipe {
+    pub input: VecDeque<u8>,
+    pub output: VecDeque<u8>,
+    pub errors: VecDeque<u8>,
+    /// Columns and rows.
+    pub size: Option<(u16, u16)>,
+    pub has_input_ended: bool,
+    /// The client has left.
+    pub is_gone: bool,
+    /// The program has ended, and all that it said is in here.
+    pub verdict: Option<Verdict>,
+    /// A line that runs in the next tick, for the audit trail.
+    pub begun: Option<String>,
+    /// The program holds something that others may wait for.
+    pub is_holding: bool,
+    /// For a program that is a task: rung when the client has done something.
+    pub bell: Option<Reply<()>>,
+    pub counts: ConsoleView,
+}
+
+impl Pipe {
+    pub fn ring(&self) {
+        self.bell.iter().for_each(|bell| bell.offer(()));
+    }
+}
+
+impl Console for Pipe {
+    fn name(&self) -> &'static str {
+        "remote"
+    }
+
+    fn read(&mut self, buffer: &mut [u8]) -> usize {
+        let count = buffer.len().min(self.input.len());
+        let pairs = buffer.iter_mut().zip(self.input.drain(..count));
+        pairs.for_each(|(place, byte)| *place = byte);
+        count
+    }
+
+    fn write_space(&self) -> usize {
+        OUTPUT_BYTES.saturating_sub(self.output.len() + self.errors.len())
+    }
+
+    fn write(&mut self, bytes: &[u8]) -> usize {
+        let count = bytes.len().min(self.write_space());
+        self.output.extend(&bytes[..count]);
+        count
+    }
+
+    fn is_drained(&self) -> bool {
+        self.output.is_empty()
+    }
+
+    fn columns(&self) -> Option<u16> {
+        self.size.map(|(columns, _)| columns)
+    }
+
+    fn rows(&self) -> Option<u16> {
+        self.size.map(|(_, rows)| rows)
+    }
+
+    fn view(&self) -> ConsoleView {
+        ConsoleView {
+            name: self.name(),
+            ..self.counts
+        }
+    }
+}

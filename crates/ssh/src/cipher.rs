@@ -1,0 +1,192 @@
+//! Packets (RFC 4253, section 6), protected as `chacha20-poly1305@openssh.com` or `aes256-gcm@openssh.com` say.
+//!
+//! Invariant: nothing of a packet but its length is used before its tag was checked.
+
+use crate::SshError;
+use aes_gcm::Aes256Gcm;
+use aes_gcm::aead::{AeadInOut, KeyInit};
+use alloc::boxed::Box;
+use alloc::vec::Vec;
+use chacha20::ChaCha20;
+use chacha20::cipher::{KeyIvInit, StreamCipher};
+use poly1305::Poly1305;
+
+pub const LENGTH_BYTES: usize = 4;
+const TAG_BYTES: usize = 16;
+const PADDING_BYTES_LEAST: usize = 4;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Algorithm {
+    ChaCha,
+    Aes,
+}
+
+#[derive(Default)]
+pub enum Cipher {
+    /// Until the first key exchange has ended.
+    #[default]
+    None,
+    /// The keys for the payload and for the length.
+    ChaCha([[u8; 32]; 2]),
+    /// With the nonce, whose last eight bytes count packets (RFC 5647, section 7.1).
+    Aes(Box<Aes256Gcm>, [u8; 4], u64),
+}
+
+impl Cipher {
+    pub fn new(algorithm: Algorithm, keys: [[u8; 32]; 2], nonce: &[u8; 32]) -> Self {
+        match algorithm {
+            Algorithm::ChaCha => Self::ChaCha(keys),
+            Algorithm::Aes => Self::Aes(
+                Box::new(Aes256Gcm::new(&keys[0].into())),
+                core::array::from_fn(|at| nonce[at]),
+                u64::from_be_bytes(core::array::from_fn(|at| nonce[4 + at])),
+            ),
+        }
+    }
+
+    /// Bytes of a block, bytes of the length that count towards blocks, and bytes of the tag.
+    const fn shape(&self) -> (usize, usize, usize) {
+        match self {
+            Self::None => (8, LENGTH_BYTES, 0),
+            Self::ChaCha(_) => (8, 0, TAG_BYTES),
+            Self::Aes(..) => (16, 0, TAG_BYTES),
+        }
+    }
+}
+
+/// The packets that go one way.
+#[derive(Default)]
+pub struct Direction {
+    cipher: Cipher,
+    pub sequence: u32,
+    /// Bytes that the present keys have protected.
+    pub used_bytes: u64,
+}
+
+impl Direction {
+    /// A strict key exchange counts anew, so that no packet can be slipped in before it to make up for one that is
+    /// dropped behind it (CVE-2023-48795).
+    pub fn switch(&mut self, cipher: Cipher, is_strict: bool) {
+        (self.cipher, self.used_bytes) = (cipher, 0);
+        if is_strict {
+            self.sequence = 0;
+        }
+    }
+
+    /// Appends a packet with this payload.
+    pub fn seal(&mut self, payload: &[u8], out: &mut Vec<u8>) {
+        let (block, counted, _) = self.cipher.shape();
+        let unpadded = 1 + payload.len();
+        let length = (counted + unpadded + PADDING_BYTES_LEAST).next_multiple_of(block) - counted;
+        let start = out.len();
+        out.extend_from_slice(&(length as u32).to_be_bytes());
+        out.push((length - unpadded) as u8);
+        out.extend_from_slice(payload);
+        out.resize(start + LENGTH_BYTES + length, 0);
+        let packet = &mut out[start..];
+        match &self.cipher {
+            Cipher::None => {}
+            Cipher::ChaCha([key, length_key]) => {
+                let (mut stream, poly) = self.begin_payload(key);
+                self.stream(length_key)
+                    .apply_keystream(&mut packet[..LENGTH_BYTES]);
+                stream.apply_keystream(&mut packet[LENGTH_BYTES..]);
+                let tag = poly.compute_unpadded(packet);
+                out.extend_from_slice(&tag);
+            }
+            Cipher::Aes(aes, fixed, count) => {
+                let (head, body) = packet.split_at_mut(LENGTH_BYTES);
+                let tag =
+                    aes.encrypt_inout_detached(&nonce(*fixed, *count).into(), head, body.into());
+                // Only gigabytes are refused.
+                out.extend_from_slice(&tag.unwrap_or_default());
+            }
+        }
+        self.advance(length);
+    }
+
+    /// Bytes on the wire of the packet that begins so.
+    pub fn packet_bytes(
+        &self,
+        mut head: [u8; LENGTH_BYTES],
+        most: usize,
+    ) -> Result<usize, SshError> {
+        if let Cipher::ChaCha([_, length_key]) = &self.cipher {
+            self.stream(length_key).apply_keystream(&mut head);
+        }
+        let length = u32::from_be_bytes(head) as usize;
+        let (block, counted, tag) = self.cipher.shape();
+        if length > most {
+            return Err(SshError::TooLong);
+        }
+        match length > PADDING_BYTES_LEAST && (counted + length).is_multiple_of(block) {
+            true => Ok(LENGTH_BYTES + length + tag),
+            false => Err(SshError::Malformed),
+        }
+    }
+
+    /// The payload of a packet that is as long as `packet_bytes` said.
+    pub fn open<'a>(&mut self, packet: &'a mut [u8]) -> Result<&'a [u8], SshError> {
+        let (packet, tag) = packet.split_at_mut(packet.len() - self.cipher.shape().2);
+        match &self.cipher {
+            Cipher::None => {}
+            Cipher::ChaCha([key, _]) => {
+                let (mut stream, poly) = self.begin_payload(key);
+                if !is_same(&poly.compute_unpadded(packet), tag) {
+                    return Err(SshError::Forged);
+                }
+                stream.apply_keystream(&mut packet[LENGTH_BYTES..]);
+            }
+            Cipher::Aes(aes, fixed, count) => {
+                let (head, body) = packet.split_at_mut(LENGTH_BYTES);
+                let tag = (&*tag).try_into().map_err(|_| SshError::Forged)?;
+                aes.decrypt_inout_detached(&nonce(*fixed, *count).into(), head, body.into(), tag)
+                    .map_err(|_| SshError::Forged)?;
+            }
+        }
+        self.advance(packet.len() - LENGTH_BYTES);
+        let (padding, rest) = (
+            usize::from(packet[LENGTH_BYTES]),
+            &packet[LENGTH_BYTES + 1..],
+        );
+        match (PADDING_BYTES_LEAST..rest.len()).contains(&padding) {
+            true => Ok(&rest[..rest.len() - padding]),
+            false => Err(SshError::Malformed),
+        }
+    }
+
+    fn advance(&mut self, bytes: usize) {
+        self.sequence = self.sequence.wrapping_add(1);
+        self.used_bytes += bytes as u64;
+        if let Cipher::Aes(_, _, count) = &mut self.cipher {
+            *count = count.wrapping_add(1);
+        }
+    }
+
+    /// OpenSSH has the original nonce of eight bytes; for short packets, that is the IETF's with four zeroes before it.
+    fn stream(&self, key: &[u8; 32]) -> ChaCha20 {
+        ChaCha20::new(key.into(), &nonce([0; 4], self.sequence.into()).into())
+    }
+
+    /// The first block of the stream is the key of the tag.
+    fn begin_payload(&self, key: &[u8; 32]) -> (ChaCha20, Poly1305) {
+        let (mut stream, mut block) = (self.stream(key), [[0; 32]; 2]);
+        stream.apply_keystream(block.as_flattened_mut());
+        (stream, Poly1305::new(&block[0].into()))
+    }
+}
+
+fn nonce(fixed: [u8; 4], count: u64) -> [u8; 12] {
+    let mut nonce = [0; 12];
+    nonce[..4].copy_from_slice(&fixed);
+    nonce[4..].copy_from_slice(&count.to_be_bytes());
+    nonce
+}
+
+/// Takes the same time wherever they differ.
+fn is_same(one: &[u8], other: &[u8]) -> bool {
+    let pairs = one.iter().zip(other);
+    pairs.fold(0, |all, (one, other)| {
+        core::hint::black_box(all | (one ^ other))
+    }) == 0
+}

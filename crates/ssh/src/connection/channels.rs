@@ -1,0 +1,248 @@
+//! Session channels (RFC 4254, sections 5 and 6). Nothing is forwarded.
+//!
+//! Limits: `CHANNELS_MAX`; a channel has at most `WINDOW_BYTES` that were not consumed.
+
+use super::{Connection, Event, Exchange, OUTPUT_BYTES};
+use crate::SshError;
+use crate::wire::{Reader, Writer, number};
+use alloc::string::String;
+
+/// Of one connection, as in OpenSSH.
+pub const CHANNELS_MAX: usize = 10;
+pub const WINDOW_BYTES: usize = 128 * 1024;
+/// In one packet, either way.
+const DATA_BYTES_MAX: usize = 32 * 1024;
+const PROHIBITED: u32 = 1;
+const RESOURCE_SHORTAGE: u32 = 4;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Program {
+    Shell,
+    Command(String),
+    Sftp,
+}
+
+/// As the client says; 0 if it does not know.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Size {
+    pub columns: u32,
+    pub rows: u32,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Stream {
+    Output,
+    Errors,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Stage {
+    Opened,
+    Running,
+    /// We have closed it, and the client has not yet.
+    Closing,
+}
+
+pub struct Channel {
+    id: u32,
+    /// The client's number for it.
+    peer: u32,
+    stage: Stage,
+    terminal: Option<Size>,
+    /// Bytes that we may send, in all and in one packet.
+    credit: u32,
+    packet_bytes_max: u32,
+    /// Bytes that the client may send, and those that it may send again once it is told.
+    window: usize,
+    consumed: usize,
+}
+
+impl Connection {
+    /// Sends as many of the bytes as the client takes now, and says how many.
+    pub fn write(&mut self, id: u32, stream: Stream, bytes: &[u8]) -> usize {
+        let mut rest = bytes;
+        while let Exchange::Idle = self.exchange {
+            let room = OUTPUT_BYTES.saturating_sub(self.output.len());
+            let Some(channel) = self.running(id) else {
+                break;
+            };
+            let allowed = channel.credit.min(channel.packet_bytes_max) as usize;
+            let count = rest.len().min(allowed).min(room);
+            if count == 0 {
+                break;
+            }
+            channel.credit -= count as u32;
+            let head = match stream {
+                Stream::Output => Writer::new(number::CHANNEL_DATA).u32(channel.peer),
+                Stream::Errors => Writer::new(number::CHANNEL_EXTENDED_DATA)
+                    .u32(channel.peer)
+                    .u32(1),
+            };
+            self.send(head.string(&rest[..count]));
+            self.maybe_rekey();
+            rest = &rest[count..];
+        }
+        bytes.len() - rest.len()
+    }
+
+    /// So many bytes of `Event::Data` take no memory any more.
+    pub fn on_consumed(&mut self, id: u32, count: usize) {
+        let Some(channel) = self.running(id) else {
+            return;
+        };
+        channel.consumed += count;
+        if channel.consumed >= WINDOW_BYTES / 4 {
+            let more = core::mem::take(&mut channel.consumed);
+            channel.window += more;
+            let message = Writer::new(number::CHANNEL_WINDOW_ADJUST).u32(channel.peer);
+            self.send(message.u32(more as u32));
+        }
+    }
+
+    /// The program has ended; no more events come for its channel.
+    pub fn exit(&mut self, id: u32, status: u32) {
+        let Some(channel) = self.running(id) else {
+            return;
+        };
+        channel.stage = Stage::Closing;
+        let peer = channel.peer;
+        let head = |kind| Writer::new(kind).u32(peer);
+        self.send(
+            head(number::CHANNEL_REQUEST)
+                .string("exit-status")
+                .byte(0)
+                .u32(status),
+        );
+        self.send(head(number::CHANNEL_EOF));
+        self.send(head(number::CHANNEL_CLOSE));
+    }
+
+    /// Is there one that the client has not closed?
+    pub fn has_channels(&self) -> bool {
+        !self.channels.is_empty()
+    }
+
+    fn running(&mut self, id: u32) -> Option<&mut Channel> {
+        let mut channels = self.channels.iter_mut();
+        channels.find(|it| it.id == id && it.stage == Stage::Running)
+    }
+
+    pub(super) fn on_open(&mut self, mut reader: Reader<'_>) -> Result<(), SshError> {
+        let (kind, peer) = (reader.string()?, reader.u32()?);
+        let (credit, packet_bytes_max) = (reader.u32()?, reader.u32()?);
+        let refusal = |code, reason| {
+            let message = Writer::new(number::CHANNEL_OPEN_FAILURE)
+                .u32(peer)
+                .u32(code);
+            message.string(reason).string("")
+        };
+        let id = self.channels_opened;
+        let answer = match id.checked_add(1) {
+            _ if kind != b"session" => refusal(PROHIBITED, "RayOS forwards nothing"),
+            Some(next) if self.channels.len() < CHANNELS_MAX => {
+                self.channels_opened = next;
+                self.channels.push(Channel {
+                    id,
+                    peer,
+                    stage: Stage::Opened,
+                    terminal: None,
+                    credit,
+                    packet_bytes_max,
+                    window: WINDOW_BYTES,
+                    consumed: 0,
+                });
+                let message = Writer::new(number::CHANNEL_OPEN_CONFIRMATION)
+                    .u32(peer)
+                    .u32(id);
+                message.u32(WINDOW_BYTES as u32).u32(DATA_BYTES_MAX as u32)
+            }
+            _ => refusal(RESOURCE_SHORTAGE, "too many sessions on this connection"),
+        };
+        self.send(answer);
+        Ok(())
+    }
+
+    pub(super) fn on_channel(
+        &mut self,
+        kind: u8,
+        mut reader: Reader<'_>,
+    ) -> Result<Option<Event>, SshError> {
+        let id = reader.u32()?;
+        let index = self.channels.iter().position(|it| it.id == id);
+        let index = index.ok_or(SshError::Unexpected)?;
+        let channel = &mut self.channels[index];
+        let (peer, stage) = (channel.peer, channel.stage);
+        let event = match kind {
+            number::CHANNEL_CLOSE => {
+                self.channels.swap_remove(index);
+                if stage != Stage::Closing {
+                    self.send(Writer::new(number::CHANNEL_CLOSE).u32(peer));
+                }
+                Event::Closed(id)
+            }
+            _ if stage == Stage::Closing => return Ok(None),
+            number::CHANNEL_WINDOW_ADJUST => {
+                channel.credit = channel.credit.saturating_add(reader.u32()?);
+                return Ok(None);
+            }
+            number::CHANNEL_DATA if stage == Stage::Running => {
+                let bytes = reader.string()?;
+                let left = channel.window.checked_sub(bytes.len());
+                channel.window = left.ok_or(SshError::WindowExceeded)?;
+                Event::Data(id, bytes.into())
+            }
+            number::CHANNEL_EOF => Event::InputEnded(id),
+            number::CHANNEL_REQUEST => {
+                let (name, wants_answer) = (reader.string()?, reader.flag()?);
+                let (answer, event) = channel.on_request(name, reader)?;
+                if wants_answer {
+                    self.send(Writer::new(answer).u32(peer));
+                }
+                return Ok(event);
+            }
+            _ => return Err(SshError::Unexpected),
+        };
+        Ok((stage == Stage::Running).then_some(event))
+    }
+}
+
+impl Channel {
+    /// The number of the answer, and what the request brought.
+    fn on_request(
+        &mut self,
+        name: &[u8],
+        mut reader: Reader<'_>,
+    ) -> Result<(u8, Option<Event>), SshError> {
+        let program = match (name, self.stage) {
+            (b"pty-req", Stage::Opened) => {
+                reader.string()?;
+                self.terminal = Some(size(reader)?);
+                return Ok((number::CHANNEL_SUCCESS, None));
+            }
+            (b"window-change", _) if self.terminal.is_some() => {
+                let size = *self.terminal.insert(size(reader)?);
+                let event = (self.stage == Stage::Running).then_some(Event::Resized(self.id, size));
+                return Ok((number::CHANNEL_SUCCESS, event));
+            }
+            (b"shell", Stage::Opened) => Some(Program::Shell),
+            (b"exec", Stage::Opened) => reader.text().ok().map(|it| Program::Command(it.into())),
+            (b"subsystem", Stage::Opened) => (reader.string()? == b"sftp").then_some(Program::Sftp),
+            _ => None,
+        };
+        let Some(program) = program else {
+            return Ok((number::CHANNEL_FAILURE, None));
+        };
+        self.stage = Stage::Running;
+        Ok((
+            number::CHANNEL_SUCCESS,
+            Some(Event::Started(self.id, program, self.terminal)),
+        ))
+    }
+}
+
+fn size(mut reader: Reader<'_>) -> Result<Size, SshError> {
+    Ok(Size {
+        columns: reader.u32()?,
+        rows: reader.u32()?,
+    })
+}

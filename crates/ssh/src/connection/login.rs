@@ -1,0 +1,97 @@
+//! Authentication by public key, the only method (RFC 4252, section 7). The user's name means nothing.
+
+use super::{Connection, Event};
+use crate::SshError;
+use crate::keys::{Fingerprint, UserKey};
+use crate::wire::{Reader, Writer, number};
+use crate::work::Problem;
+
+const SERVICE: &str = "ssh-userauth";
+const METHOD: &str = "publickey";
+/// An agent offers all of its keys, one after the other.
+const ATTEMPTS_MAX: u8 = 20;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Login {
+    Unasked,
+    /// With the attempts so far.
+    Trying(u8),
+    Done,
+}
+
+impl Connection {
+    pub(super) fn on_service_request(&mut self, mut reader: Reader<'_>) -> Result<(), SshError> {
+        if reader.text()? != SERVICE || self.login == Login::Done {
+            return Err(SshError::Unexpected);
+        }
+        // Some clients ask again before each attempt.
+        if self.login == Login::Unasked {
+            self.login = Login::Trying(0);
+        }
+        self.send(Writer::new(number::SERVICE_ACCEPT).string(SERVICE));
+        Ok(())
+    }
+
+    pub(super) fn on_login_request(
+        &mut self,
+        payload: &[u8],
+        mut reader: Reader<'_>,
+        is_authorized: &dyn Fn(&Fingerprint) -> bool,
+    ) -> Result<Option<Event>, SshError> {
+        let session = match (&mut self.login, self.session) {
+            (Login::Done, _) => return Ok(None),
+            (Login::Trying(ATTEMPTS_MAX), _) => return Err(SshError::TooManyAttempts),
+            (Login::Trying(attempts), Some(session)) => {
+                *attempts += 1;
+                session
+            }
+            _ => return Err(SshError::Unexpected),
+        };
+        let (_user, service, method) = (reader.string()?, reader.text()?, reader.text()?);
+        if service != "ssh-connection" || method != METHOD {
+            self.refuse();
+            return Ok(None);
+        }
+        let (is_signed, algorithm, blob) = (reader.flag()?, reader.text()?, reader.string()?);
+        let fingerprint = Fingerprint::of(blob);
+        let is_usable = UserKey::parse(blob)?.is_some_and(|key| key.signs_with(algorithm));
+        if !is_usable || !is_authorized(&fingerprint) {
+            self.refuse();
+            return Ok(Some(Event::Refused(fingerprint)));
+        }
+        if !is_signed {
+            self.send(
+                Writer::new(number::USERAUTH_PK_OK)
+                    .string(algorithm)
+                    .string(blob),
+            );
+            return Ok(None);
+        }
+        let signed = &payload[..payload.len() - reader.0.len()];
+        let mut signature = Reader(reader.string()?);
+        if signature.text()? != algorithm {
+            return Err(SshError::Malformed);
+        }
+        self.wait_for(Problem::Verify {
+            blob: blob.into(),
+            algorithm: algorithm.into(),
+            message: Writer::default().string(session).raw(signed).0,
+            signature: signature.string()?.into(),
+        });
+        Ok(None)
+    }
+
+    pub(super) fn on_verified(&mut self, key: Fingerprint, is_valid: bool) -> Event {
+        if !is_valid {
+            self.refuse();
+            return Event::Refused(key);
+        }
+        self.login = Login::Done;
+        self.send(Writer::new(number::USERAUTH_SUCCESS));
+        Event::LoggedIn(key)
+    }
+
+    fn refuse(&mut self) {
+        self.send(Writer::new(number::USERAUTH_FAILURE).string(METHOD).byte(0));
+    }
+}

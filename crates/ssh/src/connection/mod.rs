@@ -1,0 +1,419 @@
+//! One connection: bytes in, events and bytes out. This file is the transport layer (RFC 4253).
+//!
+//! Limits: one packet of input; about `OUTPUT_BYTES` of output, for nothing is read or accepted beyond them.
+//! Invariants: between our KEXINIT and our NEWKEYS only the exchange's messages leave; while `Work` is out,
+//! nothing is read.
+
+mod channels;
+mod login;
+
+pub use channels::{CHANNELS_MAX, Program, Size, Stream, WINDOW_BYTES};
+
+use crate::SshError;
+use crate::cipher::{Cipher, Direction, LENGTH_BYTES};
+use crate::exchange::{self, Agreement, Choice, Hash, Question};
+use crate::keys::{Fingerprint, HostKey, SIGNATURES};
+use crate::wire::{Reader, Writer, number};
+use crate::work::{Outcome, Problem, Solution, Work};
+use alloc::boxed::Box;
+use alloc::string::ToString;
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+use channels::Channel;
+use core::fmt::Display;
+use core::mem;
+use login::Login;
+use sha2::{Digest, Sha256};
+
+pub const VERSION: &str = "SSH-2.0-RayOS";
+const VERSION_BYTES_MAX: usize = 255;
+/// What every implementation must take (RFC 4253, section 6.1).
+const PACKET_BYTES_MAX: usize = 35_000;
+/// Before the login; the longest honest packet is a KEXINIT of 4 KiB.
+const STRANGER_PACKET_BYTES_MAX: usize = 8192;
+/// Before the login; an honest client needs seven, and one or two for each key that it tries.
+const STRANGER_PACKETS_MAX: u32 = 64;
+const OUTPUT_BYTES: usize = 32 * 1024;
+/// Answers that wait for the end of a key exchange.
+const HELD_MAX: usize = 256;
+/// After so many bytes one way, new keys are asked for; after twice as many, the client has had its chance. The shortest
+/// packet has eight, so no sequence number comes twice.
+const REKEY_BYTES: u64 = 1 << 30;
+
+#[derive(Debug, PartialEq, Eq)]
+pub enum Event {
+    /// The client has proved that it has this authorised key.
+    LoggedIn(Fingerprint),
+    /// The client has offered a key that is not authorised, or a wrong signature.
+    Refused(Fingerprint),
+    /// Keys were exchanged, not for the first time.
+    Rekeyed,
+    /// With the size of its terminal, if it has one.
+    Started(u32, Program, Option<Size>),
+    Resized(u32, Size),
+    /// The client sends more once `on_consumed` was called.
+    Data(u32, Vec<u8>),
+    InputEnded(u32),
+    Closed(u32),
+}
+
+enum Exchange {
+    Idle,
+    /// With our KEXINIT.
+    Offered(Vec<u8>),
+    Chosen(Choice, Sha256),
+    Computing(Choice),
+    /// The client's packets have this cipher behind its NEWKEYS.
+    Switching(Cipher),
+}
+
+pub struct Connection {
+    host: Arc<HostKey>,
+    /// Changes with every use, so that keys of the past cannot be found from it.
+    random: Hash,
+    /// Empty until it has come.
+    version: Vec<u8>,
+    input: Vec<u8>,
+    output: Vec<u8>,
+    inward: Direction,
+    outward: Direction,
+    exchange: Exchange,
+    /// The hash of the first exchange.
+    session: Option<Hash>,
+    /// The first exchange has ended.
+    is_secure: bool,
+    is_strict: bool,
+    pub(crate) rekey_bytes: u64,
+    held: Vec<Writer>,
+    work: Option<Work>,
+    is_waiting: bool,
+    stranger_packets: u32,
+    login: Login,
+    channels: Vec<Channel>,
+    channels_opened: u32,
+}
+
+impl Connection {
+    pub fn new(host: Arc<HostKey>, random: [u8; 32]) -> Self {
+        let mut connection = Self {
+            host,
+            random,
+            version: Vec::new(),
+            input: Vec::new(),
+            output: [VERSION, "\r\n"].concat().into_bytes(),
+            inward: Direction::default(),
+            outward: Direction::default(),
+            exchange: Exchange::Idle,
+            session: None,
+            is_secure: false,
+            is_strict: false,
+            rekey_bytes: REKEY_BYTES,
+            held: Vec::new(),
+            work: None,
+            is_waiting: false,
+            stranger_packets: 0,
+            login: Login::Unasked,
+            channels: Vec::new(),
+            channels_opened: 0,
+        };
+        connection.maybe_offer();
+        connection
+    }
+
+    /// How far the client has come: 0 before its version, 4 once it is logged in.
+    pub fn progress(&self) -> u8 {
+        let has_shared = self.session.is_some() || self.is_waiting;
+        let steps = [
+            !self.version.is_empty(),
+            has_shared,
+            self.is_secure,
+            self.login == Login::Done,
+        ];
+        steps.into_iter().map(u8::from).sum()
+    }
+
+    /// The client's name for itself, such as `OpenSSH_9.2p1`; printable ASCII.
+    pub fn client(&self) -> &str {
+        let version = core::str::from_utf8(&self.version).unwrap_or_default();
+        version.splitn(3, '-').nth(2).unwrap_or_default()
+    }
+
+    /// Bytes that are to be sent.
+    pub fn output(&self) -> &[u8] {
+        &self.output
+    }
+
+    pub fn on_sent(&mut self, count: usize) {
+        self.output.drain(..count);
+    }
+
+    /// Takes bytes up to the end of one packet; says how many, and what the packet brought. After an error, call `fail`.
+    pub fn receive(
+        &mut self,
+        bytes: &[u8],
+        is_authorized: &dyn Fn(&Fingerprint) -> bool,
+    ) -> Result<(usize, Option<Event>), SshError> {
+        // Data stops at half of it, so a client that reads slowly can still interrupt.
+        if self.is_waiting || self.output.len() > 2 * OUTPUT_BYTES {
+            return Ok((0, None));
+        }
+        if self.version.is_empty() {
+            return Ok((self.receive_version(bytes)?, None));
+        }
+        let mut taken = self.fill(bytes, LENGTH_BYTES);
+        let Some(head) = self.input.first_chunk() else {
+            return Ok((taken, None));
+        };
+        let most = match self.login {
+            Login::Done => PACKET_BYTES_MAX,
+            _ => STRANGER_PACKET_BYTES_MAX,
+        };
+        let whole = self.inward.packet_bytes(*head, most)?;
+        taken += self.fill(&bytes[taken..], whole);
+        if self.input.len() < whole {
+            return Ok((taken, None));
+        }
+        let mut packet = mem::take(&mut self.input);
+        let payload = self.inward.open(&mut packet)?;
+        let event = self.on_message(payload, is_authorized)?;
+        if self.held.len() > HELD_MAX || self.inward.used_bytes > 2 * REKEY_BYTES {
+            return Err(SshError::StaleKeys);
+        }
+        self.maybe_rekey();
+        Ok((taken, event))
+    }
+
+    /// What has to be computed before the connection goes on.
+    pub fn take_work(&mut self) -> Option<Work> {
+        self.work.take()
+    }
+
+    pub const fn has_work(&self) -> bool {
+        self.work.is_some()
+    }
+
+    pub fn on_outcome(&mut self, outcome: Outcome) -> Result<Option<Event>, SshError> {
+        self.is_waiting = false;
+        match (outcome.0, &self.exchange) {
+            (Solution::Verified(key, is_valid), _) => Ok(Some(self.on_verified(key, is_valid))),
+            (Solution::Exchanged(Some(agreement)), Exchange::Computing(choice)) => {
+                self.on_agreed(*agreement, *choice);
+                Ok(None)
+            }
+            (Solution::Exchanged(_), _) => Err(SshError::BadShare),
+        }
+    }
+
+    /// Asks for a sign of life; every client answers, if only that it does not know the request.
+    pub fn ping(&mut self) {
+        self.send(
+            Writer::new(number::GLOBAL_REQUEST)
+                .string("keepalive@openssh.com")
+                .byte(1),
+        );
+    }
+
+    /// Tells the client what it did wrong; nothing but `output` is used afterwards.
+    pub fn fail(&mut self, error: SshError) {
+        if error != SshError::Disconnected {
+            self.send_disconnect(error.code(), &error);
+        }
+    }
+
+    /// The same for a reason of the server's.
+    pub fn disconnect(&mut self, reason: &str) {
+        const BY_APPLICATION: u32 = 11;
+        self.send_disconnect(BY_APPLICATION, &reason);
+    }
+
+    fn send_disconnect(&mut self, code: u32, reason: &dyn Display) {
+        let message = Writer::new(number::DISCONNECT)
+            .u32(code)
+            .string(reason.to_string());
+        self.send_now(&message.string(""));
+    }
+
+    fn fill(&mut self, bytes: &[u8], wanted: usize) -> usize {
+        let missing = wanted.saturating_sub(self.input.len());
+        self.input.reserve_exact(missing);
+        let count = missing.min(bytes.len());
+        self.input.extend_from_slice(&bytes[..count]);
+        count
+    }
+
+    fn receive_version(&mut self, bytes: &[u8]) -> Result<usize, SshError> {
+        let end = bytes.iter().position(|byte| *byte == b'\n');
+        let taken = self.fill(
+            &bytes[..end.map_or(bytes.len(), |at| at + 1)],
+            VERSION_BYTES_MAX,
+        );
+        if self.input.last() != Some(&b'\n') {
+            let has_room = self.input.len() < VERSION_BYTES_MAX;
+            return has_room.then_some(taken).ok_or(SshError::NotSsh);
+        }
+        let line = mem::take(&mut self.input);
+        let line = line
+            .strip_suffix(b"\r\n")
+            .unwrap_or(&line[..line.len() - 1]);
+        if !line.starts_with(b"SSH-2.0-") || !line.iter().all(|byte| (b' '..=b'~').contains(byte)) {
+            return Err(SshError::NotSsh);
+        }
+        self.version = line.to_vec();
+        Ok(taken)
+    }
+
+    fn on_message(
+        &mut self,
+        payload: &[u8],
+        is_authorized: &dyn Fn(&Fingerprint) -> bool,
+    ) -> Result<Option<Event>, SshError> {
+        let mut reader = Reader(payload);
+        let kind = reader.byte()?;
+        if self.login != Login::Done {
+            self.stranger_packets += 1;
+            if self.stranger_packets > STRANGER_PACKETS_MAX {
+                return Err(SshError::TooManyAttempts);
+            }
+        }
+        // The client may not have seen our KEXINIT yet.
+        let is_open =
+            self.is_secure && matches!(self.exchange, Exchange::Idle | Exchange::Offered(_));
+        match kind {
+            number::DISCONNECT => return Err(SshError::Disconnected),
+            number::IGNORE | number::UNIMPLEMENTED | number::DEBUG
+                if self.is_secure || !self.is_strict => {}
+            number::KEXINIT => self.on_offer(payload, reader)?,
+            number::KEX_SHARE => self.on_share(reader)?,
+            number::NEWKEYS => return self.on_new_keys(),
+            _ if !is_open => return Err(SshError::Unexpected),
+            number::SERVICE_REQUEST => self.on_service_request(reader)?,
+            number::USERAUTH_REQUEST => {
+                return self.on_login_request(payload, reader, is_authorized);
+            }
+            number::GLOBAL_REQUEST.. if self.login != Login::Done => {
+                return Err(SshError::Unexpected);
+            }
+            number::GLOBAL_REQUEST => {
+                if reader.string().and_then(|_| reader.flag())? {
+                    self.send(Writer::new(number::REQUEST_FAILURE));
+                }
+            }
+            number::REQUEST_SUCCESS | number::REQUEST_FAILURE => {}
+            number::CHANNEL_OPEN => self.on_open(reader)?,
+            number::CHANNEL_WINDOW_ADJUST..=number::CHANNEL_REQUEST => {
+                return self.on_channel(kind, reader);
+            }
+            _ => self
+                .send(Writer::new(number::UNIMPLEMENTED).u32(self.inward.sequence.wrapping_sub(1))),
+        }
+        Ok(None)
+    }
+
+    fn draw(&mut self) -> Hash {
+        let [next, drawn] = [0, 1].map(|purpose| exchange::hash(&[&self.random, &[purpose]]));
+        self.random = next;
+        drawn
+    }
+
+    fn maybe_offer(&mut self) {
+        if let Exchange::Idle = self.exchange {
+            let offer = exchange::offer(&self.draw()[..16]);
+            self.send_now(&offer);
+            self.exchange = Exchange::Offered(offer.0);
+        }
+    }
+
+    fn maybe_rekey(&mut self) {
+        let used_bytes = self.inward.used_bytes.max(self.outward.used_bytes);
+        if used_bytes >= self.rekey_bytes && self.login == Login::Done {
+            self.maybe_offer();
+        }
+    }
+
+    fn on_offer(&mut self, payload: &[u8], reader: Reader<'_>) -> Result<(), SshError> {
+        // A stranger gets one exchange for each connection.
+        if self.is_secure && self.login != Login::Done {
+            return Err(SshError::Unexpected);
+        }
+        self.maybe_offer();
+        let Exchange::Offered(own) = &self.exchange else {
+            return Err(SshError::Unexpected);
+        };
+        let choice = Choice::parse(reader)?;
+        if !self.is_secure {
+            self.is_strict = choice.is_strict;
+            if self.is_strict && self.inward.sequence != 1 {
+                return Err(SshError::Unexpected);
+            }
+        }
+        let said = Writer::default()
+            .string(&self.version)
+            .string(VERSION)
+            .string(payload)
+            .string(own);
+        self.exchange = Exchange::Chosen(choice, Sha256::new_with_prefix(said.0));
+        Ok(())
+    }
+
+    fn on_share(&mut self, mut reader: Reader<'_>) -> Result<(), SshError> {
+        let random = [self.draw(), self.draw()];
+        let Exchange::Chosen(choice, transcript) = &mut self.exchange else {
+            return Err(SshError::Unexpected);
+        };
+        if mem::take(&mut choice.has_wrong_guess) {
+            return Ok(());
+        }
+        let question = Question {
+            choice: *choice,
+            transcript: transcript.clone(),
+            share: reader.string()?.to_vec(),
+            session: self.session,
+            random,
+        };
+        self.exchange = Exchange::Computing(question.choice);
+        self.wait_for(Problem::Exchange(question, self.host.clone()));
+        Ok(())
+    }
+
+    fn wait_for(&mut self, problem: Problem) {
+        (self.work, self.is_waiting) = (Some(Work(Box::new(problem))), true);
+    }
+
+    fn on_agreed(&mut self, agreement: Agreement, choice: Choice) {
+        let [inward, outward] = agreement.ciphers;
+        self.send_now(&agreement.reply);
+        self.send_now(&Writer::new(number::NEWKEYS));
+        self.outward.switch(outward, self.is_strict);
+        (self.session, self.exchange) = (Some(agreement.session), Exchange::Switching(inward));
+        // Without it, clients would sign with RSA and SHA-1 (RFC 8308).
+        if !self.is_secure && choice.takes_extensions {
+            let message = Writer::new(number::EXT_INFO)
+                .u32(1)
+                .string("server-sig-algs");
+            self.send_now(&message.string(SIGNATURES.join(",")));
+        }
+        for message in mem::take(&mut self.held) {
+            self.send_now(&message);
+        }
+    }
+
+    fn on_new_keys(&mut self) -> Result<Option<Event>, SshError> {
+        let Exchange::Switching(cipher) = &mut self.exchange else {
+            return Err(SshError::Unexpected);
+        };
+        self.inward.switch(mem::take(cipher), self.is_strict);
+        self.exchange = Exchange::Idle;
+        Ok(mem::replace(&mut self.is_secure, true).then_some(Event::Rekeyed))
+    }
+
+    fn send(&mut self, message: Writer) {
+        match self.exchange {
+            Exchange::Idle | Exchange::Switching(_) => self.send_now(&message),
+            _ => self.held.push(message),
+        }
+    }
+
+    fn send_now(&mut self, message: &Writer) {
+        self.outward.seal(&message.0, &mut self.output);
+    }
+}

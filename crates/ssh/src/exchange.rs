@@ -1,0 +1,184 @@
+//! Key exchange: the algorithms that both sides know, and the keys that follow (RFC 4253, sections 7 and 8).
+
+use crate::SshError;
+use crate::cipher::{Algorithm, Cipher};
+use crate::keys::{ED25519, HostKey};
+use crate::wire::{Reader, Writer, number};
+use alloc::vec::Vec;
+use ml_kem::{EncapsulationKey, MlKem768};
+use sha2::{Digest, Sha256};
+use x25519_dalek::{X25519_BASEPOINT_BYTES, x25519};
+
+pub type Hash = [u8; 32];
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Method {
+    /// ML-KEM and X25519: recorded traffic is safe from quantum computers.
+    Hybrid,
+    /// X25519 alone (RFC 8731), for OpenSSH before 9.9 and most other clients.
+    Curve,
+}
+
+const METHODS: [(&str, Method); 3] = [
+    ("mlkem768x25519-sha256", Method::Hybrid),
+    ("curve25519-sha256", Method::Curve),
+    ("curve25519-sha256@libssh.org", Method::Curve),
+];
+pub const CIPHERS: [(&str, Algorithm); 2] = [
+    ("chacha20-poly1305@openssh.com", Algorithm::ChaCha),
+    ("aes256-gcm@openssh.com", Algorithm::Aes),
+];
+/// Both ciphers have tags of their own, so it is never used; but some clients want a common one.
+const MAC: &str = "hmac-sha2-256-etm@openssh.com";
+
+/// The server's KEXINIT.
+pub fn offer(cookie: &[u8]) -> Writer {
+    let methods = METHODS.map(|(name, _)| name).join(",") + ",kex-strict-s-v00@openssh.com";
+    let ciphers = CIPHERS.map(|(name, _)| name).join(",");
+    let lists = [
+        &methods, ED25519, &ciphers, &ciphers, MAC, MAC, "none", "none", "", "",
+    ];
+    let message = Writer::new(number::KEXINIT).raw(cookie);
+    lists
+        .into_iter()
+        .fold(message, Writer::string)
+        .byte(0)
+        .u32(0)
+}
+
+/// What follows from the client's KEXINIT.
+#[derive(Clone, Copy)]
+pub struct Choice {
+    method: Method,
+    /// From the client, and to it.
+    ciphers: [Algorithm; 2],
+    pub is_strict: bool,
+    pub takes_extensions: bool,
+    /// The next packet is for a method that the client has guessed wrongly.
+    pub has_wrong_guess: bool,
+}
+
+impl Choice {
+    pub fn parse(mut reader: Reader<'_>) -> Result<Self, SshError> {
+        reader.array::<16>()?;
+        let mut lists = [""; 10];
+        for list in &mut lists {
+            *list = reader.text()?;
+        }
+        let [methods, host_keys, from, to, _, _, compressions @ .., _, _] = lists;
+        let has = |name| methods.split(',').any(|it| it == name);
+        let begins_with = |list: &str, name| list.split(',').next() == Some(name);
+        let is_guess_right = begins_with(methods, METHODS[0].0) && begins_with(host_keys, ED25519);
+        let method = choose(methods, &METHODS, "key exchange method")?;
+        choose(host_keys, &[(ED25519, ())], "host key algorithm")?;
+        for list in compressions {
+            choose(list, &[("none", ())], "compression method")?;
+        }
+        Ok(Self {
+            method,
+            ciphers: [
+                choose(from, &CIPHERS, "cipher")?,
+                choose(to, &CIPHERS, "cipher")?,
+            ],
+            is_strict: has("kex-strict-c-v00@openssh.com"),
+            takes_extensions: has("ext-info-c"),
+            has_wrong_guess: reader.flag()? && !is_guess_right,
+        })
+    }
+}
+
+/// The first of the client's list that is known here.
+fn choose<T: Copy>(list: &str, known: &[(&str, T)], kind: &'static str) -> Result<T, SshError> {
+    let found = list
+        .split(',')
+        .find_map(|name| known.iter().find(|it| it.0 == name));
+    found.map(|it| it.1).ok_or(SshError::NoAlgorithm(kind))
+}
+
+/// Everything that the answer to a client's share depends on.
+pub struct Question {
+    pub choice: Choice,
+    /// Has both versions and both KEXINITs.
+    pub transcript: Sha256,
+    pub share: Vec<u8>,
+    pub session: Option<Hash>,
+    /// For X25519, and for ML-KEM.
+    pub random: [[u8; 32]; 2],
+}
+
+pub struct Agreement {
+    pub reply: Writer,
+    pub session: Hash,
+    /// From the client, and to it.
+    pub ciphers: [Cipher; 2],
+}
+
+impl Question {
+    pub fn answer(self, host: &HostKey) -> Option<Agreement> {
+        let (lattice_key, point) = self.share.split_last_chunk()?;
+        let curve_secret = x25519(self.random[0], *point);
+        // A point of low order leaves nothing of our secret.
+        if curve_secret == [0; 32] {
+            return None;
+        }
+        let own_point = x25519(self.random[0], X25519_BASEPOINT_BYTES);
+        let (own_share, secret) = match self.choice.method {
+            Method::Curve if lattice_key.is_empty() => (
+                own_point.to_vec(),
+                Writer::default().magnitude(&curve_secret),
+            ),
+            Method::Curve => return None,
+            Method::Hybrid => {
+                let key = EncapsulationKey::<MlKem768>::new(lattice_key.try_into().ok()?).ok()?;
+                let (sealed, secret) = key.encapsulate_deterministic(&self.random[1].into());
+                let both = hash(&[&secret, &curve_secret]);
+                (
+                    [&sealed[..], &own_point].concat(),
+                    Writer::default().string(both),
+                )
+            }
+        };
+        let blob = host.blob();
+        let rest = Writer::default()
+            .string(&blob)
+            .string(&self.share)
+            .string(&own_share);
+        let digest: Hash = self
+            .transcript
+            .chain_update(rest.raw(&secret.0).0)
+            .finalize()
+            .into();
+        let session = self.session.unwrap_or(digest);
+        let reply = Writer::new(number::KEX_REPLY)
+            .string(blob)
+            .string(own_share);
+        Some(Agreement {
+            reply: reply.string(host.sign(&digest)),
+            session,
+            ciphers: derive(self.choice.ciphers, &secret.0, &digest, &session),
+        })
+    }
+}
+
+/// The ciphers from the client and to it (RFC 4253, section 7.2).
+pub fn derive(
+    algorithms: [Algorithm; 2],
+    secret: &[u8],
+    digest: &Hash,
+    session: &Hash,
+) -> [Cipher; 2] {
+    [0, 1].map(|way| {
+        let [nonce, key] =
+            [b'A', b'C'].map(|letter| hash(&[secret, digest, &[letter + way], session]));
+        let keys = [key, hash(&[secret, digest, &key])];
+        Cipher::new(algorithms[usize::from(way)], keys, &nonce)
+    })
+}
+
+pub fn hash(parts: &[&[u8]]) -> Hash {
+    parts
+        .iter()
+        .fold(Sha256::new(), Sha256::chain_update)
+        .finalize()
+        .into()
+}

@@ -1,0 +1,172 @@
+//! The host's key, the keys of users, and their fingerprints.
+
+use crate::SshError;
+use crate::wire::{Reader, Writer};
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+use base64ct::{Base64, Base64Unpadded, Encoding};
+use core::fmt;
+use core::ops::RangeInclusive;
+use ed25519_dalek::{Signer, SigningKey};
+use p256::ecdsa::signature::hazmat::PrehashVerifier;
+use rsa::BoxedUint;
+use sha2::{Digest, Sha256, Sha512};
+
+pub const ED25519: &str = "ssh-ed25519";
+const ECDSA: &str = "ecdsa-sha2-nistp256";
+const RSA: &str = "ssh-rsa";
+/// What users may sign with. `ssh-rsa` signatures are not among them: they use SHA-1.
+pub const SIGNATURES: [&str; 4] = [ED25519, ECDSA, "rsa-sha2-512", "rsa-sha2-256"];
+/// Shorter keys are weak, and longer ones would keep a core busy.
+const RSA_BITS: RangeInclusive<usize> = 2048..=4096;
+/// More than an RSA key of 8192 bits has, so that such a key is refused for the right reason.
+const KEY_BYTES_MAX: usize = 1100;
+const NOT_A_KEY: &str = "not a public key or a SHA256: fingerprint";
+
+/// The SHA-256 of a public key, as `ssh-keygen -l` shows it. It is all that a server must keep of a user's key.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Fingerprint(pub [u8; 32]);
+
+impl Fingerprint {
+    pub(crate) fn of(blob: &[u8]) -> Self {
+        Self(Sha256::digest(blob).into())
+    }
+
+    /// Reads a fingerprint, or the second word of a `.pub` file. It allocates nothing: settings are read before there is a heap.
+    pub fn parse(word: &str) -> Result<Self, &'static str> {
+        let mut room = [0; KEY_BYTES_MAX];
+        if let Some(digits) = word.strip_prefix("SHA256:") {
+            let digest = Base64Unpadded::decode(digits, &mut room).map_err(|_| NOT_A_KEY)?;
+            return digest.try_into().map(Self).map_err(|_| NOT_A_KEY);
+        }
+        let blob = Base64::decode(word, &mut room).map_err(|_| NOT_A_KEY)?;
+        match UserKey::parse(blob) {
+            Ok(Some(_)) => Ok(Self::of(blob)),
+            Ok(None) => {
+                Err("unsupported key; use Ed25519, ECDSA P-256, or RSA of 2048 to 4096 bits")
+            }
+            Err(_) => Err(NOT_A_KEY),
+        }
+    }
+}
+
+impl fmt::Display for Fingerprint {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "SHA256:{}", Base64Unpadded::encode_string(&self.0))
+    }
+}
+
+pub struct HostKey(SigningKey);
+
+impl HostKey {
+    pub fn new(seed: &[u8; 32]) -> Self {
+        Self(SigningKey::from_bytes(seed))
+    }
+
+    pub fn seed(&self) -> [u8; 32] {
+        self.0.to_bytes()
+    }
+
+    pub fn fingerprint(&self) -> Fingerprint {
+        Fingerprint::of(&self.blob())
+    }
+
+    /// As `known_hosts` has it behind the host's name.
+    pub fn public_line(&self) -> String {
+        format!("{ED25519} {}", Base64::encode_string(&self.blob()))
+    }
+
+    pub(crate) fn blob(&self) -> Vec<u8> {
+        Writer::default()
+            .string(ED25519)
+            .string(self.0.verifying_key())
+            .0
+    }
+
+    pub(crate) fn sign(&self, message: &[u8]) -> Vec<u8> {
+        Writer::default()
+            .string(ED25519)
+            .string(self.0.sign(message).to_bytes())
+            .0
+    }
+}
+
+pub enum UserKey<'a> {
+    Ed25519(&'a [u8]),
+    Ecdsa(&'a [u8]),
+    Rsa {
+        exponent: &'a [u8],
+        modulus: &'a [u8],
+    },
+}
+
+impl<'a> UserKey<'a> {
+    /// `None` for a key of another kind or size.
+    pub fn parse(blob: &'a [u8]) -> Result<Option<Self>, SshError> {
+        let mut reader = Reader(blob);
+        let key = match reader.text()? {
+            ED25519 => Self::Ed25519(reader.string()?),
+            ECDSA if reader.text()? == "nistp256" => Self::Ecdsa(reader.string()?),
+            RSA => {
+                let (exponent, modulus) = (reader.magnitude()?, reader.magnitude()?);
+                let unused = modulus.first().map_or(0, |first| first.leading_zeros());
+                if !RSA_BITS.contains(&(8 * modulus.len() - unused as usize)) || exponent.len() > 4
+                {
+                    return Ok(None);
+                }
+                Self::Rsa { exponent, modulus }
+            }
+            _ => return Ok(None),
+        };
+        reader
+            .0
+            .is_empty()
+            .then_some(Some(key))
+            .ok_or(SshError::Malformed)
+    }
+
+    pub fn signs_with(&self, algorithm: &str) -> bool {
+        match self {
+            Self::Ed25519(_) => algorithm == ED25519,
+            Self::Ecdsa(_) => algorithm == ECDSA,
+            Self::Rsa { .. } => SIGNATURES[2..].contains(&algorithm),
+        }
+    }
+
+    /// `signature` is without the name of its algorithm.
+    pub fn verify(&self, algorithm: &str, message: &[u8], signature: &[u8]) -> Option<()> {
+        match *self {
+            Self::Ed25519(key) => {
+                let key = ed25519_dalek::VerifyingKey::try_from(key).ok()?;
+                key.verify_strict(message, &signature.try_into().ok()?).ok()
+            }
+            Self::Ecdsa(key) => {
+                let key = p256::ecdsa::VerifyingKey::from_sec1_bytes(key).ok()?;
+                let mut reader = Reader(signature);
+                let mut scalar = || widened(reader.magnitude().ok()?, 32);
+                let scalars = [scalar()?, scalar()?].concat();
+                let signature = p256::ecdsa::Signature::from_slice(&scalars).ok()?;
+                key.verify_prehash(&Sha256::digest(message), &signature)
+                    .ok()
+            }
+            Self::Rsa { exponent, modulus } => {
+                // Some clients leave out the leading zeroes.
+                let signature = widened(signature, modulus.len())?;
+                let [modulus, exponent] = [modulus, exponent].map(BoxedUint::from_be_slice_vartime);
+                let key = rsa::PublicKey::new(modulus, exponent).ok()?;
+                match algorithm {
+                    "rsa-sha2-512" => key.pkcs1v15_verify::<Sha512>(message, &signature).ok(),
+                    _ => key.pkcs1v15_verify::<Sha256>(message, &signature).ok(),
+                }
+            }
+        }
+    }
+}
+
+/// The same number in so many bytes.
+fn widened(number: &[u8], bytes: usize) -> Option<Vec<u8>> {
+    let mut wide = alloc::vec![0; bytes.checked_sub(number.len())?];
+    wide.extend_from_slice(number);
+    Some(wide)
+}

@@ -1,0 +1,189 @@
+//! The messages of SFTP, version 3 (draft-ietf-secsh-filexfer-02), which is what OpenSSH speaks.
+
+use crate::SshError;
+use crate::wire::{Reader, Writer};
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+/// Of a request, without the four bytes of its length; clients write 32 KiB at a time.
+pub const REQUEST_BYTES_MAX: usize = 65 * 1024;
+
+const HAS_SIZE: u32 = 1;
+const HAS_PERMISSIONS: u32 = 4;
+const HAS_TIMES: u32 = 8;
+
+#[derive(Debug, PartialEq, Eq)]
+pub enum Request<'a> {
+    Init,
+    Open(&'a str, Mode),
+    Close(u32),
+    Read {
+        handle: u32,
+        offset: u64,
+        bytes: u32,
+    },
+    Write {
+        handle: u32,
+        offset: u64,
+        bytes: &'a [u8],
+    },
+    Stat(&'a str),
+    StatOpen(u32),
+    /// With the size that the file is to have; other attributes are dropped.
+    SetStat(&'a str, Option<u64>),
+    SetStatOpen(u32, Option<u64>),
+    OpenDirectory(&'a str),
+    ReadDirectory(u32),
+    /// A file or a directory.
+    Remove(&'a str),
+    MakeDirectory(&'a str),
+    RealPath(&'a str),
+    Rename(&'a str, &'a str),
+    /// Links, and extensions.
+    Unsupported,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Mode {
+    pub writes: bool,
+    pub appends: bool,
+    pub creates: bool,
+    pub truncates: bool,
+    pub is_exclusive: bool,
+}
+
+impl<'a> Request<'a> {
+    /// The request's number, and the request; `None` if there is not even a number.
+    pub fn parse(packet: &'a [u8]) -> Option<(u32, Result<Self, SshError>)> {
+        let mut reader = Reader(packet);
+        let (kind, id) = (reader.byte().ok()?, reader.u32().ok()?);
+        Some((id, Self::parse_fields(kind, &mut reader)))
+    }
+
+    fn parse_fields(kind: u8, reader: &mut Reader<'a>) -> Result<Self, SshError> {
+        let handle = |reader: &mut Reader<'_>| Reader(reader.string()?).u32();
+        let size = |reader: &mut Reader<'_>| {
+            (reader.u32()? & HAS_SIZE != 0)
+                .then(|| reader.u64())
+                .transpose()
+        };
+        Ok(match kind {
+            1 => Self::Init,
+            3 => {
+                let (path, flags) = (reader.text()?, reader.u32()?);
+                let [writes, appends, creates, truncates, is_exclusive] =
+                    [2, 4, 8, 16, 32].map(|bit| flags & bit != 0);
+                Self::Open(
+                    path,
+                    Mode {
+                        writes,
+                        appends,
+                        creates,
+                        truncates,
+                        is_exclusive,
+                    },
+                )
+            }
+            4 => Self::Close(handle(reader)?),
+            5 => Self::Read {
+                handle: handle(reader)?,
+                offset: reader.u64()?,
+                bytes: reader.u32()?,
+            },
+            6 => Self::Write {
+                handle: handle(reader)?,
+                offset: reader.u64()?,
+                bytes: reader.string()?,
+            },
+            7 | 17 => Self::Stat(reader.text()?),
+            8 => Self::StatOpen(handle(reader)?),
+            9 => Self::SetStat(reader.text()?, size(reader)?),
+            10 => Self::SetStatOpen(handle(reader)?, size(reader)?),
+            11 => Self::OpenDirectory(reader.text()?),
+            12 => Self::ReadDirectory(handle(reader)?),
+            13 | 15 => Self::Remove(reader.text()?),
+            14 => Self::MakeDirectory(reader.text()?),
+            16 => Self::RealPath(reader.text()?),
+            18 => Self::Rename(reader.text()?, reader.text()?),
+            _ => Self::Unsupported,
+        })
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Status {
+    Ok = 0,
+    End = 1,
+    NotFound = 2,
+    Denied = 3,
+    Failed = 4,
+    BadMessage = 5,
+    Unsupported = 8,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Attributes {
+    /// `None` for a directory.
+    pub size_bytes: Option<u64>,
+    pub modified_unix_secs: Option<u32>,
+}
+
+impl Attributes {
+    fn emit(self, writer: Writer) -> Writer {
+        let times = self.modified_unix_secs.map_or(0, |_| HAS_TIMES);
+        let writer = match self.size_bytes {
+            Some(size) => writer
+                .u32(HAS_SIZE | HAS_PERMISSIONS | times)
+                .u64(size)
+                .u32(0o100_644),
+            None => writer.u32(HAS_PERMISSIONS | times).u32(0o040_755),
+        };
+        let times = [self.modified_unix_secs; 2];
+        times.into_iter().flatten().fold(writer, Writer::u32)
+    }
+}
+
+/// An entry of a directory.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Name {
+    pub name: String,
+    pub attributes: Attributes,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub enum Response {
+    Version,
+    Status(Status, String),
+    Handle(u32),
+    Data(Vec<u8>),
+    /// Each with its time as people read it.
+    Names(Vec<(Name, String)>),
+    Attributes(Attributes),
+}
+
+impl Response {
+    /// With its length in front.
+    pub fn emit(self, id: u32) -> Vec<u8> {
+        let head = |kind| Writer::new(kind).u32(id);
+        let body = match self {
+            Self::Version => Writer::new(2).u32(3),
+            Self::Status(status, text) => head(101).u32(status as u32).string(text).string("en"),
+            Self::Handle(handle) => head(102).string(handle.to_be_bytes()),
+            Self::Data(bytes) => head(103).string(bytes),
+            Self::Names(names) => {
+                let head = head(104).u32(names.len() as u32);
+                names
+                    .iter()
+                    .fold(head, |writer, (Name { name, attributes }, time)| {
+                        let mode = attributes.size_bytes.map_or("drwxr-xr-x", |_| "-rw-r--r--");
+                        let size = attributes.size_bytes.unwrap_or(0);
+                        let line = format!("{mode} 1 rayos rayos {size:>11} {time:>20} {name}");
+                        attributes.emit(writer.string(name).string(line))
+                    })
+            }
+            Self::Attributes(attributes) => attributes.emit(head(105)),
+        };
+        Writer::default().string(body.0).0
+    }
+}

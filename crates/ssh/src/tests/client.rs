@@ -1,0 +1,216 @@
+//! A client that sends what a test tells it to. Real clients are in `tests/tests/ssh.rs` of the source tree.
+
+use crate::cipher::{Algorithm, Direction};
+use crate::exchange::{self, CIPHERS, Hash};
+use crate::wire::{Reader, Writer, number};
+use crate::{Connection, Event, Fingerprint, HostKey, SshError};
+use std::collections::VecDeque;
+use std::sync::Arc;
+use x25519_dalek::{X25519_BASEPOINT_BYTES, x25519};
+
+pub const VERSION: &str = "SSH-2.0-test";
+pub const STRICT: &str = "curve25519-sha256,kex-strict-c-v00@openssh.com";
+/// Of the one key that is authorised.
+pub const USER: [u8; 32] = [2; 32];
+
+pub struct Client {
+    pub server: Connection,
+    pub events: Vec<Event>,
+    pub outward: Direction,
+    inward: Direction,
+    cipher: (&'static str, Algorithm),
+    authorized: Fingerprint,
+    pub session: Option<Hash>,
+    received: VecDeque<u8>,
+}
+
+impl Client {
+    /// Nothing was sent yet.
+    pub fn silent(cipher: usize) -> Self {
+        let mut server = Connection::new(Arc::new(HostKey::new(&[1; 32])), [3; 32]);
+        server.on_sent(
+            server
+                .output()
+                .iter()
+                .position(|byte| *byte == b'\n')
+                .unwrap()
+                + 1,
+        );
+        Self {
+            server,
+            events: Vec::new(),
+            outward: Direction::default(),
+            inward: Direction::default(),
+            cipher: CIPHERS[cipher % 2],
+            authorized: HostKey::new(&USER).fingerprint(),
+            session: None,
+            received: VecDeque::new(),
+        }
+    }
+
+    pub fn greeted(cipher: usize) -> Self {
+        let mut client = Self::silent(cipher);
+        client.feed(format!("{VERSION}\r\n").as_bytes()).unwrap();
+        client
+    }
+
+    pub fn secure(cipher: usize) -> Self {
+        let mut client = Self::greeted(cipher);
+        client.exchange().unwrap();
+        client
+            .send(Writer::new(number::SERVICE_REQUEST).string("ssh-userauth"))
+            .unwrap();
+        client.expect(number::SERVICE_ACCEPT);
+        client
+    }
+
+    pub fn logged_in(cipher: usize) -> Self {
+        let mut client = Self::secure(cipher);
+        client.send(client.login(&USER, &USER)).unwrap();
+        client.expect(number::USERAUTH_SUCCESS);
+        client
+    }
+
+    /// With a shell on channel 0, which may send so many bytes.
+    pub fn with_shell(cipher: usize, window: u32) -> Self {
+        let mut client = Self::logged_in(cipher);
+        client.send(open("session", window)).unwrap();
+        client.expect(number::CHANNEL_OPEN_CONFIRMATION);
+        client.send(request("shell")).unwrap();
+        client.expect(number::CHANNEL_SUCCESS);
+        client.events.clear();
+        client
+    }
+
+    /// Stops where the server takes no more.
+    pub fn feed(&mut self, mut bytes: &[u8]) -> Result<(), SshError> {
+        while !bytes.is_empty() {
+            let (taken, event) = self.server.receive(bytes, &|key| *key == self.authorized)?;
+            self.events.extend(event);
+            if let Some(work) = self.server.take_work() {
+                self.events.extend(self.server.on_outcome(work.run())?);
+            }
+            if taken == 0 {
+                break;
+            }
+            bytes = &bytes[taken..];
+        }
+        Ok(())
+    }
+
+    pub fn seal(&mut self, message: &Writer) -> Vec<u8> {
+        let mut packet = Vec::new();
+        self.outward.seal(&message.0, &mut packet);
+        packet
+    }
+
+    pub fn send(&mut self, message: Writer) -> Result<(), SshError> {
+        let packet = self.seal(&message);
+        self.feed(&packet)
+    }
+
+    pub fn next(&mut self) -> Option<Vec<u8>> {
+        self.received.extend(self.server.output());
+        self.server.on_sent(self.server.output().len());
+        let head = *self.received.make_contiguous().first_chunk()?;
+        let bytes = self.inward.packet_bytes(head, 35_000).unwrap();
+        let mut packet: Vec<u8> = self.received.drain(..bytes).collect();
+        Some(self.inward.open(&mut packet).unwrap().into())
+    }
+
+    #[track_caller]
+    pub fn expect(&mut self, kind: u8) -> Vec<u8> {
+        let message = self.next().expect("the server has sent nothing");
+        assert_eq!(message[0], kind);
+        message
+    }
+
+    pub fn offer(&self, methods: &str) -> Writer {
+        let cipher = self.cipher.0;
+        let lists = [
+            methods,
+            "ssh-ed25519",
+            cipher,
+            cipher,
+            "",
+            "",
+            "none",
+            "none",
+            "",
+            "",
+        ];
+        let message = Writer::new(number::KEXINIT).raw(&[0; 16]);
+        lists
+            .into_iter()
+            .fold(message, Writer::string)
+            .byte(0)
+            .u32(0)
+    }
+
+    pub fn exchange(&mut self) -> Result<(), SshError> {
+        self.send(self.offer(STRICT))?;
+        let theirs = self.expect(number::KEXINIT);
+        self.send(share())?;
+        let reply = self.expect(number::KEX_REPLY);
+        let mut reply = Reader(&reply[1..]);
+        let (host, point) = (reply.string()?, reply.string()?);
+        let secret = Writer::default()
+            .magnitude(&x25519([4; 32], point.try_into().unwrap()))
+            .0;
+        let said = Writer::default()
+            .string(VERSION)
+            .string("SSH-2.0-RayOS")
+            .string(self.offer(STRICT).0);
+        let said = said
+            .string(theirs)
+            .string(host)
+            .raw(&share().0[1..])
+            .string(point);
+        let digest = exchange::hash(&[&said.0, &secret]);
+        let session = *self.session.get_or_insert(digest);
+        let [outward, inward] = exchange::derive([self.cipher.1; 2], &secret, &digest, &session);
+        self.expect(number::NEWKEYS);
+        self.inward.switch(inward, true);
+        self.send(Writer::new(number::NEWKEYS))?;
+        self.outward.switch(outward, true);
+        Ok(())
+    }
+
+    /// Shows the key of one seed, and signs with that of the other.
+    pub fn login(&self, shown: &[u8; 32], signer: &[u8; 32]) -> Writer {
+        let message = Writer::new(number::USERAUTH_REQUEST)
+            .string("me")
+            .string("ssh-connection");
+        let message = message.string("publickey").byte(1).string("ssh-ed25519");
+        let message = message.string(HostKey::new(shown).blob());
+        let signed = Writer::default()
+            .string(self.session.unwrap_or_default())
+            .raw(&message.0);
+        message.string(HostKey::new(signer).sign(&signed.0))
+    }
+}
+
+pub fn share() -> Writer {
+    Writer::new(number::KEX_SHARE).string(x25519([4; 32], X25519_BASEPOINT_BYTES))
+}
+
+pub fn open(kind: &str, window: u32) -> Writer {
+    Writer::new(number::CHANNEL_OPEN)
+        .string(kind)
+        .u32(7)
+        .u32(window)
+        .u32(32_768)
+}
+
+pub fn request(name: &str) -> Writer {
+    Writer::new(number::CHANNEL_REQUEST)
+        .u32(0)
+        .string(name)
+        .byte(1)
+}
+
+pub fn data(bytes: usize) -> Writer {
+    Writer::new(number::CHANNEL_DATA)
+        .u32(0)
+        .string(vec![b'x'; bytes])
+}

@@ -1,0 +1,55 @@
+//! `run --ssh`: hands a public key to the machine.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use anyhow::Context;
+
+use crate::outcome::Unusable;
+
+/// Of the host, and of the machine.
+pub const PORTS: (u16, u16) = (2222, 22);
+const USUAL_FILES: [&str; 3] = ["id_ed25519.pub", "id_ecdsa.pub", "id_rsa.pub"];
+
+/// The kernel setting that authorises the key in this file, or else the user's own.
+pub fn setting(file: Option<&Path>) -> anyhow::Result<String> {
+    let own = || {
+        let directory = PathBuf::from(std::env::var_os("HOME")?).join(".ssh");
+        let mut files = USUAL_FILES.iter().map(|name| directory.join(name));
+        files.find(|path| path.exists())
+    };
+    let file = file.map(PathBuf::from).or_else(own);
+    let file =
+        file.ok_or_else(|| Unusable("no public key in ~/.ssh; make one with ssh-keygen".into()))?;
+    let text =
+        fs::read_to_string(&file).with_context(|| format!("cannot read {}", file.display()))?;
+    let key =
+        key_of(&text).ok_or_else(|| Unusable(format!("{} is not a public key", file.display())))?;
+    Ok(format!("ssh-key={key}"))
+}
+
+/// An unformatted disk keeps no host key, so `ssh` must not remember it.
+pub fn hint(host_port: u16) -> String {
+    format!("log in with: ssh -p {host_port} -o NoHostAuthenticationForLocalhost=yes 127.0.0.1")
+}
+
+/// Every key begins with the length of its type's name.
+fn key_of(text: &str) -> Option<&str> {
+    text.split_whitespace()
+        .nth(1)
+        .filter(|key| key.starts_with("AAAA"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_private_key_is_never_handed_over() {
+        assert_eq!(key_of("ssh-ed25519 AAAAC3 me@home\n"), Some("AAAAC3"));
+        assert_eq!(
+            key_of("-----BEGIN OPENSSH PRIVATE KEY-----\nAAAAC3\n"),
+            None
+        );
+    }
+}
