@@ -222,6 +222,8 @@ impl Volumes {
         place.state = State::Starting;
         self.errands.high_water = self.errands.high_water.max(self.errands.used());
         self.begin_errand(index);
+        // Or its request would wait for whatever wakes the loop next.
+        self.is_behind = true;
         Ok(())
     }
 
