@@ -12,7 +12,7 @@ use rayos_tests::lab::guest::Guest;
 use xtask::deadline::Deadline;
 use xtask::kernel::{self, Build};
 use xtask::qemu::devices::{Device, Role};
-use xtask::{process, workspace};
+use xtask::{image, process, workspace};
 
 const ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 7);
 const WITHIN: Duration = Duration::from_secs(180);
@@ -120,20 +120,13 @@ fn libvirt_boots_a_node_and_uses_its_agent() {
     let directory = lab.scratch().path();
     seed(&lab, "iso");
     let kernel = kernel::ensure(Build::Release).unwrap();
-    // The kernel is booted directly, so the domain's own disk can be empty.
-    let disk = format!("{}/node7.qcow2", directory.display());
-    lab.run("qemu-img", &["create", "-f", "qcow2", &disk, "64M"])
-        .unwrap();
-    let boot = format!(
-        "<kernel>{}</kernel><cmdline>cloud=nocloud agent=on</cmdline></os>",
-        kernel.display()
-    );
+    image::build_qcow2(&kernel, "", &directory.join("node7.qcow2")).unwrap();
     let domain = example(&lab, "libvirt.xml");
     let text = fs::read_to_string(&domain)
         .unwrap()
         .replace("'kvm'", "'qemu'");
     let text = text.replace("type='network'><source network='default'/>", "type='user'>");
-    fs::write(&domain, text.replace("</os>", &boot)).unwrap();
+    fs::write(&domain, text).unwrap();
 
     let mut command = lab.namespace().command("unshare").unwrap();
     command.args(["--pid", "--kill-child", "--mount-proc", "bash"]);

@@ -2,6 +2,7 @@
 
 mod install;
 mod needs;
+mod probe;
 mod remedy;
 
 use std::process::ExitCode;

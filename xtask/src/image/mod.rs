@@ -39,9 +39,19 @@ pub struct Options {
     /// Settings for rayos.cfg, as in 'keymap=de log=debug'
     #[arg(long, default_value = "")]
     cmdline: String,
+
+    /// Create target/rayos.qcow2 instead, for libvirt, KubeVirt and others that use cloud-init
+    #[arg(long)]
+    qcow2: bool,
 }
 
 pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
+    if options.qcow2 {
+        let file = workspace::target().join("rayos.qcow2");
+        build_qcow2(&kernel::ensure(Build::Release)?, &options.cmdline, &file)?;
+        println!("{}", file.display());
+        return Ok(Outcome::Success.into());
+    }
     let images = build(
         &kernel::ensure(Build::Release)?,
         &config::with_command_line(&options.cmdline),
@@ -74,6 +84,19 @@ pub fn for_boot(kernel: &Path, settings: &str) -> anyhow::Result<Images> {
         .join("images")
         .join(format!("{:016x}", hasher.finish()));
     build(kernel, &config, &directory)
+}
+
+/// The BIOS image for fleets: it reads a NoCloud disk and has a guest agent.
+pub fn build_qcow2(kernel: &Path, settings: &str, file: &Path) -> anyhow::Result<()> {
+    let program = process::find_program("qemu-img");
+    let program = program.context("qemu-img is missing; see cargo xtask doctor")?;
+    let images = for_boot(kernel, &format!("cloud=nocloud agent=on {settings}"))?;
+    let mut convert = Command::new(program);
+    convert.args(["convert", "-c", "-f", "raw", "-O", "qcow2"]);
+    step(
+        convert.arg(images.bios).arg(file),
+        "cannot create the qcow2 image",
+    )
 }
 
 /// Makes the images in `out_dir`, or finds them there made from the same kernel and configuration.

@@ -9,6 +9,7 @@ mod server;
 mod sftp;
 
 use crate::base::digest::{Digest, sha256};
+use crate::base::evidence::{Deed, Suspect};
 use crate::base::fixed::Text;
 use crate::base::job::Order;
 use crate::base::log::Level;
@@ -250,6 +251,12 @@ impl Ssh {
     }
 
     fn on_notice(&mut self, notice: Notice, around: &mut Around) {
+        let now = around.now();
+        // No response to a threat may lock an operator out. Refused keys are no evidence: agents offer all that they have.
+        if let Notice::LoggedIn(from, _) = notice {
+            let operator = Suspect::Address(household(from));
+            around.evidence.push(now, operator, Deed::RightSecret);
+        }
         let login = |from: &str| Event::new(Kind::Security, Verb::LogIn, from);
         let event = match notice {
             Notice::LoggedIn(from, key) => login(&from.to_string())
@@ -274,7 +281,6 @@ impl Ssh {
                 return self.start(pipe, program, has_terminal, around);
             }
         };
-        let now = around.now();
         around.get_mut::<Security>().audit.append(now, event);
     }
 

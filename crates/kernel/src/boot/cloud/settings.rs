@@ -8,6 +8,8 @@ use alloc::vec::Vec;
 use core::net::Ipv4Addr;
 
 const DEFAULT_ROUTES: [&str; 2] = ["default", "0.0.0.0/0"];
+/// Settings that take one value each time.
+const REPEATED: [&str; 2] = ["alert", "ssh-key"];
 
 /// Later words override earlier ones.
 pub fn translate([meta, network, user]: &Files) -> Result<Vec<String>, &'static str> {
@@ -18,14 +20,14 @@ pub fn translate([meta, network, user]: &Files) -> Result<Vec<String>, &'static 
     let name = find(&user, "hostname").or(find(&meta, "local-hostname"));
     let mut words: Vec<_> = name.map(|it| ("name", it.into())).into_iter().collect();
     words.extend(network_words(&scalars(network)));
+    words.extend(ssh_keys(&user).map(|key| ("ssh-key", key.into())));
     for (path, value) in &user {
         let Some(key) = path.strip_prefix("rayos/") else {
             continue;
         };
         match (key.split_once('/'), words.last_mut()) {
-            // A rule has commas itself, and `alert` can be repeated.
             (Some((key, item)), Some((last, list)))
-                if key == *last && item != "0" && key != "alert" =>
+                if key == *last && item != "0" && !REPEATED.contains(&key) =>
             {
                 list.extend([",", value]);
             }
@@ -39,6 +41,12 @@ pub fn translate([meta, network, user]: &Files) -> Result<Vec<String>, &'static 
         false => format!("{key}={value}"),
     };
     Ok(words.into_iter().map(word).collect())
+}
+
+/// Of the lines in `ssh_authorized_keys`, the second words. A line with options before the key is reported as invalid.
+fn ssh_keys<'a>(user: &Scalars<'a>) -> impl Iterator<Item = &'a str> {
+    let lines = below(user, "ssh_authorized_keys").into_iter();
+    lines.map(|(_, line)| line.split_whitespace().nth(1).unwrap_or_default())
 }
 
 fn find<'a>(all: &Scalars<'a>, path: &str) -> Option<&'a str> {

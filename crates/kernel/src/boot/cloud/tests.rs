@@ -61,6 +61,13 @@ fn words(files: [&str; 3]) -> Result<String, &'static str> {
 }
 
 #[test]
+fn authorized_keys_become_settings() {
+    let user =
+        "#cloud-config\nssh_authorized_keys:\n- ssh-ed25519 AAAA me@home\n- 'ssh-rsa BBBB'\n";
+    assert_eq!(words(["", "", user]).unwrap(), "ssh-key=AAAA ssh-key=BBBB");
+}
+
+#[test]
 fn user_data_names_the_node_and_gives_settings() {
     let meta = "{\n\"instance-id\": \"i\",\n\"local-hostname\": \"other\"\n}";
     assert_eq!(words([meta, "", ""]).unwrap(), "name=other");

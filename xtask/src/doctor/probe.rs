@@ -1,0 +1,65 @@
+//! Asks a tool for its version.
+
+use std::process::Command;
+use std::time::Duration;
+
+use crate::deadline::Deadline;
+use crate::process;
+use crate::toolchain::{self, Search};
+
+const ANSWER_WITHIN: Duration = Duration::from_secs(30);
+
+/// The version in what a program says of itself: the first number after `before` in the first line.
+pub fn version(program: &str, argument: &str, before: &str) -> Option<String> {
+    let program = process::find_program(program)?;
+    first_line_after(Command::new(program).arg(argument), before)
+}
+
+pub fn cargo_component(subcommand: &str, before: &str) -> Option<String> {
+    let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
+    let mut command = Command::new(cargo);
+    command
+        .current_dir(crate::workspace::root())
+        .args([subcommand, "--version"]);
+    first_line_after(&mut command, before)
+}
+
+pub fn bare_metal_clippy() -> Option<String> {
+    let Search::Found(toolchain) = toolchain::search() else {
+        return None;
+    };
+    // Behind the arguments for a build, clippy is asked for its version all the same.
+    first_line_after(toolchain.clippy()?.arg("--version"), "clippy ")
+}
+
+fn first_line_after(command: &mut Command, before: &str) -> Option<String> {
+    let said = process::ask(command, Deadline::after(ANSWER_WITHIN))
+        .ok()
+        .filter(|said| said.success)?;
+    let line = said.stdout.lines().next()?;
+    let said = line.split_once(before).map_or(line, |(_, said)| said);
+    let version = said
+        .split_whitespace()
+        .find(|word| word.starts_with(|c: char| c.is_ascii_digit()));
+    Some(
+        version
+            .unwrap_or(said)
+            .trim_end_matches([')', ',', '"'])
+            .to_string(),
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_version_is_the_first_number_after_its_mark() {
+        let version = first_line_after(
+            Command::new("echo").arg("GNU 2 tool (Debian 1.2-3) 1.2\nmore"),
+            "tool ",
+        );
+        assert_eq!(version.as_deref(), Some("1.2-3"));
+        assert_eq!(first_line_after(&mut Command::new("false"), ""), None);
+    }
+}
