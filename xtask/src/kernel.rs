@@ -29,6 +29,7 @@ const SOURCES: &[&str] = &[
     ".cargo",
     "rust-toolchain.toml",
     "crates/kernel",
+    "crates/ssh",
     "crates/symbols",
     "crates/tls",
 ];

@@ -1,4 +1,4 @@
-//! L7: the HTTP API and the SSH server, which run shell commands, and the status page.
+//! L7: the HTTP API, the SSH server, the guest agent and the status page.
 //!
 //! A request becomes a command line; a worker types it into a shell session of its own
 //! and passes the session's answer on. So what a person sees and what a program gets

@@ -1,4 +1,4 @@
-//! Who runs a command: the kernel, a tenant, a console, or a client of HTTP or SSH.
+//! Who runs a command: the kernel, a tenant, a console, or a remote client.
 
 use crate::base::tenant::Tenant;
 use crate::limits::{CONSOLES_MAX, SUBJECTS_MAX, TENANTS_MAX};

@@ -1,4 +1,4 @@
-//! Sessions that come and go: what a subsystem with a remote client shares with the shell.
+//! Sessions of remote clients: what their subsystem shares with the shell.
 
 use super::Reply;
 use crate::base::console::{Console, ConsoleView};

@@ -1,4 +1,4 @@
-//! One SSH client: moves bytes between its stream, its connection and the pipes of its sessions.
+//! One SSH client: moves bytes between its stream and its sessions.
 
 use super::SshCounters;
 use crate::base::time::{Duration, Instant};

@@ -1,4 +1,6 @@
-//! A file that SFTP reads. The exchange partition is read from the front, so going back starts over.
+//! A file that SFTP reads.
+//!
+//! The exchange partition is read from the front, so going back starts over.
 
 use super::place::Place;
 use super::{files, volumes};

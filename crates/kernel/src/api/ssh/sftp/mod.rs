@@ -1,4 +1,6 @@
-//! SFTP, which `scp` uses too: the exchange partition is `/files`, the volumes are in `/volumes`.
+//! SFTP, which `scp` uses too.
+//!
+//! The exchange partition is `/files`, the volumes are in `/volumes`.
 //!
 //! Limits: a session has one file and one directory open; `SSH_OPEN_FILES_MAX` files are open in all, and more wait.
 //! Invariant: every request passes the gate as the command that does the same.

@@ -1,4 +1,4 @@
-//! Volumes for SFTP: a block volume is a file, and one with keys is a directory.
+//! Volumes for SFTP: a block volume is a file, one with keys a directory.
 
 use super::place::{Place, directory};
 use crate::limits::VOLUME_KEY_MAX;
