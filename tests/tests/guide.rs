@@ -22,7 +22,13 @@ const COPIED: [&str; 7] = [
     "xtask",
 ];
 /// Our crates that do not depend on the kernel. With the same profile, their builds would replace those of the real tree.
-const SEPARATE: [&str; 4] = ["rayos-features", "rayos-symbols", "rayos-tls", "xtask"];
+const SEPARATE: [&str; 5] = [
+    "rayos-features",
+    "rayos-ssh",
+    "rayos-symbols",
+    "rayos-tls",
+    "xtask",
+];
 /// A cold build on a busy machine; a warm one takes seconds.
 const BUILD_WITHIN: Duration = Duration::from_secs(15 * 60);
 
