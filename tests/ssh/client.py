@@ -113,6 +113,20 @@ def algorithms():
     removed.ends(b"", 255)
 
 
+def threats():
+    """A key protects its address until it is removed, and trying many keys is guessing."""
+    stranger = ["-b", "10.77.0.66", "-i"]
+    run("ip", "addr", "add", "10.77.0.66/24", "dev", "bridge0")
+    run(*SSH, *stranger, "rsa", "other", "version")
+    assert "an operator" in ssh("threat respond disconnect 10.77.0.66", status=1)[1]
+    ssh("ssh remove " + Path("rsa.pub").read_text())
+    ssh("threat respond disconnect 10.77.0.66")
+    for number in range(10):
+        run("ssh-keygen", "-qN", "", "-t", "ed25519", "-f", f"guess{number}")
+        run(*SSH, *stranger, f"guess{number}", "other", "version", status=255)
+    assert re.search("guessing +10.77.0.66", ssh("threat events")[0])
+
+
 def terminals():
     terminal = Terminal("node")
     assert b"RayOS" in terminal.type(b"", b"rayos> ")
@@ -177,6 +191,14 @@ def files():
     assert "only be written whole" in sftp("reput longer large", status=1)[1]
     said = sftp("mkdir d", "rename large d/moved", "cd d", "pwd", "ls -l", "rm moved", "rmdir ../d", "ls /")[0]
     assert "/files/d" in said and re.search(r"3000000 .* moved", said) and "/volumes" in said, said
+    sftp("mkdir empty")
+    for line in ["rmdir longname", "rm empty"]:
+        sftp("put got longname", line, status=1)
+    sftp("get longname got", "rmdir empty")
+    assert "must use SFTP" in scp("-O", "got", "node:", status=1)[1]
+    Path("lines").write_text("a line\n" * 20_000)
+    scp("lines", "node:")
+    assert "was cut" in ssh("cat lines", status=1)[1]
     assert "No such file" in scp("node:nothing", "got", status=1)[1]
     sent = [made(f"tree/{number % 3}/{number}", 40_000 + number) for number in range(10)]
     ssh("mkdir many")

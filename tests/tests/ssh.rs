@@ -18,9 +18,10 @@ use crate::tls::shell;
 const WITHIN: Duration = Duration::from_secs(60);
 const INSTALLED_WITHIN: Duration = Duration::from_secs(600);
 /// Functions of `tests/ssh/client.py`; later ones use the files of earlier ones.
-const PARTS: [&str; 7] = [
+const PARTS: [&str; 8] = [
     "commands",
     "algorithms",
+    "threats",
     "terminals",
     "rights",
     "files",

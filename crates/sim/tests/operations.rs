@@ -125,7 +125,8 @@ fn an_operation_without_an_answer_ends_by_its_deadline() {
     desk.type_at(SERIAL, "disk read disk0 1\r");
     desk.run(LATE);
     let answer = desk.answer(SERIAL);
-    assert!(answer.starts_with("error: timed out after 30"), "{answer}");
+    // Meanwhile, the console shows a warning about the stalled disk.
+    assert!(answer.contains("error: timed out after 30"), "{answer}");
 }
 
 #[test]

@@ -80,7 +80,7 @@ fn a_guesser_is_blocked_until_that_is_undone_or_expires() {
 fn nobody_can_have_an_operator_a_gateway_or_a_forged_address_blocked() {
     let mut stage = Stage::new(1, "threat=respond");
     assert_eq!(stage.get(50, TOKEN).unwrap(), "HTTP/1.1 200 OK");
-    for (from, why) in [(50, "has shown the token"), (1, "is a gateway")] {
+    for (from, why) in [(50, "an operator has logged in"), (1, "is a gateway")] {
         guess(&mut stage, from, 12);
         expect(
             &mut stage,
@@ -137,6 +137,17 @@ fn a_throttled_address_gets_fewer_connections_and_a_disconnected_one_loses_them(
     assert_eq!(open(&[]), 40);
     assert_eq!(open(&["disconnect", "throttle"]), 20);
     assert_eq!(open(&["disconnect", "throttle"]), 10);
+}
+
+#[test]
+fn a_repeated_block_is_undone_by_its_first_number() {
+    let mut stage = Stage::new(1, "");
+    let block = "threat respond block 10.77.0.66";
+    expect(&mut stage, block, "threat undo 1");
+    expect(&mut stage, block, "threat undo 2");
+    assert!(!is_served(&mut stage, 66));
+    expect(&mut stage, "threat undo 1", "undone");
+    assert!(is_served(&mut stage, 66));
 }
 
 #[test]

@@ -37,6 +37,7 @@ pub enum Request<'a> {
     ReadDirectory(u32),
     /// A file or a directory.
     Remove(&'a str),
+    RemoveDirectory(&'a str),
     MakeDirectory(&'a str),
     RealPath(&'a str),
     Rename(&'a str, &'a str),
@@ -102,7 +103,8 @@ impl<'a> Request<'a> {
             10 => Self::SetStatOpen(handle(reader)?, size(reader)?),
             11 => Self::OpenDirectory(reader.text()?),
             12 => Self::ReadDirectory(handle(reader)?),
-            13 | 15 => Self::Remove(reader.text()?),
+            13 => Self::Remove(reader.text()?),
+            15 => Self::RemoveDirectory(reader.text()?),
             14 => Self::MakeDirectory(reader.text()?),
             16 => Self::RealPath(reader.text()?),
             18 => Self::Rename(reader.text()?, reader.text()?),

@@ -62,6 +62,9 @@ impl fmt::Display for Suspect {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Deed {
     RightSecret,
+    /// A login with this key of SSH, and the removal of the key.
+    RightKey(u32),
+    RemovedKey(u32),
     WrongSecret(u32),
     ClosedPort(u32),
     DeniedCommand(u32),

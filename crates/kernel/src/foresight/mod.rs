@@ -152,6 +152,12 @@ impl Subsystem for Foresight {
         visit(&self.recovery.usage());
     }
 
+    fn visit_warnings(&self, visit: &mut dyn FnMut(&str, core::fmt::Arguments<'_>)) {
+        for watch in self.health.warnings() {
+            visit("health predict", format_args!("{watch}"));
+        }
+    }
+
     fn visit_measurements(&self, _: &Around, visit: &mut Visit<'_>) {
         self.predictor.counters.visit(&[], visit);
         self.health.counters.visit(&[], visit);

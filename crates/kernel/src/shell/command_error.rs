@@ -176,7 +176,7 @@ impl fmt::Display for Sentence<'_> {
             CommandError::WatchNeedsAPerson => f.write_str("watch needs an interactive console"),
             CommandError::NeedsAPerson => f.write_str("this needs an interactive console"),
             CommandError::NeedsATerminal => f.write_str(
-                "edit needs a terminal of known size; press Enter at an empty prompt and try again",
+                "edit needs a terminal of known size; press Enter at an empty prompt and try again, or use ssh -t",
             ),
             CommandError::WatchOfAnAct => {
                 f.write_str("watch repeats only commands that show something")

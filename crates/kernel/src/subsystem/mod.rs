@@ -108,6 +108,9 @@ pub trait Subsystem: Any {
     /// How full its bounded things are, by their names among the limits.
     fn visit_usages(&self, _around: &Around, _visit: &mut dyn FnMut(&Usage)) {}
 
+    /// What a person should know now, each with the command that shows more.
+    fn visit_warnings(&self, _visit: &mut dyn FnMut(&str, core::fmt::Arguments<'_>)) {}
+
     /// Memory of the heap that it takes later, and that others must leave to it.
     fn reserved_bytes(&self) -> u64 {
         0

@@ -35,6 +35,8 @@ pub struct Turn<'a> {
 pub enum Notice {
     LoggedIn(IpAddr, Fingerprint),
     Refused(IpAddr),
+    /// It has left without logging in; with the first key that was refused.
+    GaveUp(IpAddr, Fingerprint),
     Failed(IpAddr, SshError),
     /// With whether it has a terminal.
     Started(SharedPipe, Program, bool),
@@ -59,6 +61,7 @@ pub struct Client {
     pub connection: Box<Connection>,
     /// Once it has logged in.
     pub key: Option<Fingerprint>,
+    first_refused: Option<Fingerprint>,
     pub seats: Vec<Seat>,
     pub since: Instant,
     stream: StreamId,
@@ -92,6 +95,7 @@ impl Client {
             peer,
             connection: Box::new(connection),
             key: None,
+            first_refused: None,
             seats: Vec::new(),
             since: now,
             stream,
@@ -211,7 +215,8 @@ impl Client {
                 turn.counters.logins += 1;
                 turn.notices.push(Notice::LoggedIn(self.peer, key));
             }
-            Event::Refused(_) => {
+            Event::Refused(key) => {
+                self.first_refused.get_or_insert(key);
                 turn.counters.keys_refused += 1;
                 turn.notices.push(Notice::Refused(self.peer));
             }
@@ -242,6 +247,9 @@ impl Client {
     }
 
     pub fn close(&mut self, end: End, streams: &mut dyn Streams, turn: &mut Turn<'_>) {
+        if let (None, Some(key)) = (self.key, self.first_refused) {
+            turn.notices.push(Notice::GaveUp(self.peer, key));
+        }
         let counters = &mut *turn.counters;
         match end {
             End::Left | End::Failed(SshError::Disconnected) => {}

@@ -1,7 +1,8 @@
 //! `ssh`: the server, its clients, and the keys that may log in.
 
-use super::{PORT, Ssh, State, cluster_seed};
+use super::{PORT, Ssh, State, cluster_seed, tag};
 use crate::base::console::Console;
+use crate::base::evidence::{Deed, Suspect};
 use crate::base::report::{Report, Value};
 use crate::subsystem::*;
 use alloc::string::{String, ToString};
@@ -15,7 +16,7 @@ pub const ROWS: Rows = &[command(
     Group::Network,
     "ssh",
     "show the SSH server and manage its keys",
-    "The server listens on port 22 while a key is authorised. KEY is the line of a .pub file, or a fingerprint as ssh-keygen -l shows it. Every key logs in as the subject ssh.",
+    "The server listens on port 22 while a key is authorised. KEY is the line of a .pub file, or a fingerprint as ssh-keygen -l shows it. Every key logs in as the subject ssh. A key from the setting ssh-key returns at the next boot, even if it was removed.",
     actions! {
         "status" [] "show the host key and counters", LOOK, look(status);
         "sessions" [] "list the clients that are logged in", AUDIT, look(sessions);
@@ -114,6 +115,10 @@ fn remove(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<T
     if keys.len() == count {
         return Err("no such key; see ssh keys".into());
     }
+    let now = around.now();
+    around
+        .evidence
+        .push(now, Suspect::Node, Deed::RemovedKey(tag(key)));
     let until = if is_setting {
         " until the reboot; remove its ssh-key setting, too"
     } else {

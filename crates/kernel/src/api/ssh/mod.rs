@@ -9,7 +9,7 @@ mod server;
 mod sftp;
 
 use crate::base::digest::{Digest, sha256};
-use crate::base::evidence::{Deed, Suspect};
+use crate::base::evidence::{self, Deed, Suspect};
 use crate::base::fixed::Text;
 use crate::base::job::Order;
 use crate::base::log::Level;
@@ -30,6 +30,7 @@ use alloc::string::{String, ToString};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use client::Notice;
+use core::net::IpAddr;
 use rayos_ssh::{Fingerprint, HostKey, Program};
 use server::Server;
 use sftp::Transfers;
@@ -252,18 +253,18 @@ impl Ssh {
 
     fn on_notice(&mut self, notice: Notice, around: &mut Around) {
         let now = around.now();
-        // No response to a threat may lock an operator out. Refused keys are no evidence: agents offer all that they have.
-        if let Notice::LoggedIn(from, _) = notice {
-            let operator = Suspect::Address(household(from));
-            around.evidence.push(now, operator, Deed::RightSecret);
-        }
         let login = |from: &str| Event::new(Kind::Security, Verb::LogIn, from);
         let event = match notice {
-            Notice::LoggedIn(from, key) => login(&from.to_string())
-                .by(Subject::Ssh)
-                .level(audit::Level::Notice)
-                .outcome(Outcome::Allowed)
-                .text(format_args!("key {key}")),
+            Notice::LoggedIn(from, key) => {
+                report(around, from, Deed::RightKey(tag(key)));
+                login(&from.to_string())
+                    .by(Subject::Ssh)
+                    .level(audit::Level::Notice)
+                    .outcome(Outcome::Allowed)
+                    .text(format_args!("key {key}"))
+            }
+            // One guess for the connection: agents offer all the keys that they have.
+            Notice::GaveUp(from, key) => return report(around, from, Deed::WrongSecret(tag(key))),
             // Without the key, so that a flood of them shares one entry a second.
             Notice::Refused(from) => login(&household(from).to_string())
                 .by(Subject::Visitor)
@@ -303,6 +304,12 @@ impl Ssh {
                 "too many sessions, or too little memory; try again later",
             );
         }
+        if matches!(&program, Program::Command(line) if line.starts_with("scp ")) {
+            return client::refuse(
+                &pipe,
+                "scp must use SFTP; omit -O, or add -s before OpenSSH 9",
+            );
+        }
         self.counters.sessions += 1;
         let script = match program {
             Program::Sftp => return self.transfers.start(pipe, around),
@@ -316,6 +323,19 @@ impl Ssh {
             script,
         });
     }
+}
+
+/// Tells the threat monitor what a client did.
+fn report(around: &mut Around, from: IpAddr, deed: Deed) {
+    let now = around.now();
+    around
+        .evidence
+        .push(now, Suspect::Address(household(from)), deed);
+}
+
+/// How the threat monitor tells keys apart.
+fn tag(key: Fingerprint) -> u32 {
+    evidence::fingerprint(&[&key.0])
 }
 
 /// A node without a disk has the same host key at every boot, like its certificate authority.

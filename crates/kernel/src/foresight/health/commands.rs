@@ -31,7 +31,7 @@ pub const ROWS: Rows = &[command(
         "history" [] "list the latest warnings", LOOK, look(history);
         "inject" [TROUBLE, SECONDS] "use up the free memory or file space in that time",
             ADMINISTER_TO_FILE, change(inject);
-        "inject stop" [] "give back what was used up", ADMINISTER_TO_FILE, change(stop);
+        "inject stop" [] "release the injected memory and files", ADMINISTER_TO_FILE, change(stop);
     },
 )];
 

@@ -32,7 +32,7 @@ counters! {
     pub struct Counters: "health" {
         /// Warnings of failures that have begun.
         warnings,
-        /// Warnings of failures that stand now.
+        /// Active failure warnings.
         warnings_active: usize,
     }
 }

@@ -111,7 +111,7 @@ impl Senses {
         all.add(
             Signal::SlowTicks,
             "",
-            events(around.tick.overruns(), 300, MINUTE_SAMPLES),
+            events(around.tick.overruns(), 3000, MINUTE_SAMPLES),
         );
         all.add(
             Signal::LateSamples,

@@ -16,7 +16,7 @@ pub const ROWS: Rows = &[command(
     "predict",
     "forecast the use of resources",
     "Errors are mean absolute errors of recent forecasts, in the unit that the resource's name ends with. An interval \
-     is meant to hold 9 of 10 outcomes; covered says how many it did.",
+     is meant to hold 9 of 10 outcomes; covered says how many it did. With too few samples, the model is \"now\". To see what will run out next, use health predict.",
     actions! {
         "status" [] "show the reserves and counters", LOOK, look(status);
         "resources" [] "list the resources with their trend per minute and their volatility", LOOK, look(resources);

@@ -68,7 +68,7 @@ pub fn check(strategy: Strategy, target: &str, around: &Around) -> Result<(), &'
         {
             "no such device can be reset; see device list"
         }
-        CleanStorage if containers.unused_images() == 0 => "all images are in use",
+        CleanStorage if containers.unused_images() == 0 => "no unused images",
         _ => return Ok(()),
     })
 }

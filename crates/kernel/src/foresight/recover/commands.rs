@@ -17,11 +17,11 @@ const STRATEGY: Argument = required("STRATEGY", Word::Keyword(&Strategy::NAMES))
 pub const ROWS: Rows = &[command(
     Group::Observe,
     "recover",
-    "act on the warnings of health",
+    "act on health warnings",
     "No strategy runs by itself until it is enabled. STRATEGIES is off, or names separated by commas; safe stands for \
      defragment, flush-caches, throttle and degrade. A TARGET is a container, a disk or a card.",
     actions! {
-        "status" [] "show the troubles with their remedies, and what is restrained", LOOK, look(status);
+        "status" [] "show active warnings and recovery actions", LOOK, look(status);
         "strategies" [] "list the strategies, and whether this machine can run them", LOOK, look(strategies);
         "history" [] "list the latest attempts and their outcomes", LOOK, look(history);
         "run" [STRATEGY, optional("TARGET", Word::Text)] "run a strategy now, and verify its effect",

@@ -41,7 +41,7 @@ pub const fn cool_down(strategy: Strategy) -> Duration {
 pub const fn effect(strategy: Strategy) -> &'static str {
     match strategy {
         Defragment => "shrinks the heap and moves pages together",
-        FlushCaches => "forgets names and closes the mesh's idle connections",
+        FlushCaches => "clears the DNS cache and closes the mesh's idle connections",
         Throttle => "halves the CPU share of all containers",
         Degrade => "starts no new containers",
         ShedLoad => "pauses a container",

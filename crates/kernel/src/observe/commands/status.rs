@@ -17,6 +17,8 @@ use crate::observe::refusals::Plain;
 use crate::security::Security;
 use crate::storage::Storage;
 use crate::subsystem::*;
+use alloc::string::String;
+use alloc::vec::Vec;
 
 pub const ROWS: Rows = &[command(
     Group::Observe,
@@ -35,6 +37,7 @@ fn run(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure
         panic.show(report);
     }
     add_firing(around, report);
+    add_warnings(around, report);
     add_refusals(around, report);
     add_consoles(around, report);
     add_missing(around, report);
@@ -132,6 +135,21 @@ const fn mode_name(mode: ShellMode) -> &'static str {
         ShellMode::Interactive => "interactive",
         ShellMode::Framed => "framed",
         ShellMode::FramedJson => "framed-json",
+    }
+}
+
+fn add_warnings(around: &Around, report: &mut Report) {
+    let mut warnings = Vec::<[String; 2]>::new();
+    for subsystem in around.subsystems() {
+        subsystem.visit_warnings(&mut |see, text| {
+            warnings.push([see.into(), alloc::fmt::format(text)]);
+        });
+    }
+    if !warnings.is_empty() {
+        let mut table = report.table("warnings", columns![see warning]);
+        for [see, text] in &warnings {
+            table.row(cells! { see.as_str(), text.as_str() });
+        }
     }
 }
 

@@ -29,6 +29,7 @@ const OPERATOR_FOR: Duration = Duration::from_secs(7 * 86_400);
 /// New connections a second of an address, or percent of a core of a container; each repetition halves it.
 const THROTTLE_FIRST: u64 = 20;
 const THROTTLE_LEAST: u64 = 2;
+const OF_OPERATOR: &str = "an operator has logged in from that address; block it with firewall add";
 
 pub struct Request {
     pub at: Instant,
@@ -98,8 +99,8 @@ impl Threats {
         let operators = self
             .operators
             .iter()
-            .filter(|(_, at)| now < *at + OPERATOR_FOR);
-        let operators = operators.map(|(address, _)| (*address, "the address has shown the token"));
+            .filter(|it| now < it.at + OPERATOR_FOR);
+        let operators = operators.map(|it| (it.address, OF_OPERATOR));
         let routes = around.get::<Network>().view().routes();
         let gateways = routes.filter_map(|it| Some((it.gateway?, "the address is a gateway")));
         let peers = around.get::<Cluster>().peers();
@@ -213,6 +214,9 @@ impl Threats {
         number: u64,
     ) -> Result<Option<&'static str>, &'static str> {
         let index = self.actions.iter().position(|it| it.number == number);
+        // A response that was repeated has the number of its latest event.
+        let event = self.events.iter().find(|it| it.number == number);
+        let index = index.or_else(|| event.and_then(|it| self.action(it.response, &it.suspect)));
         let index = index.ok_or("no response with that number is in force; see threat status")?;
         let Action {
             response, suspect, ..
@@ -260,7 +264,7 @@ impl Threats {
     }
 
     /// Tells the firewall whom to keep out.
-    fn on_actions_changed(&mut self, around: &mut Around) {
+    pub(super) fn on_actions_changed(&mut self, around: &mut Around) {
         self.expires_at = self.actions.iter().filter_map(|it| it.until).min();
         let is_closed =
             |it: &Action| matches!(it.response, Response::LockDown | Response::Shutdown);

@@ -29,14 +29,14 @@ pub const ROWS: Rows = &[command(
     "detect attacks and respond to them",
     "TARGET is an IP address, container:NAME, vm:NAME or node. An address can be throttled, disconnected or blocked; a \
      container throttled; a container or a virtual machine quarantined (paused) or killed; the node locked down or shut \
-     down. The kernel acts by itself only in the mode respond.",
+     down. Responses to an address end after 10 minutes. The kernel acts by itself only in the mode respond.",
     actions! {
         "status" [] "show what is watched, and the responses in force", AUDIT, look(status);
         "events" [] "list the latest threats and responses", AUDIT, look(events);
         "baselines" [] "show what is usual for the node and each workload", AUDIT, look(baselines);
-        "respond" [RESPONSE, TARGET] "take a response by hand", ADMINISTER, change(respond);
-        "undo" [NUMBER] "take a response back", ADMINISTER, change(undo);
-        "accept" [TARGET] "treat what a target does now as usual", ADMINISTER, change(accept);
+        "respond" [RESPONSE, TARGET] "apply a response", ADMINISTER, change(respond);
+        "undo" [NUMBER] "undo a response", ADMINISTER, change(undo);
+        "accept" [TARGET] "reset a target's counts and baselines", ADMINISTER, change(accept);
         "mode" [required("MODE", Word::Keyword(&ThreatMode::NAMES))]
             "choose what is done about threats, until the next boot", ADMINISTER, change(mode);
     },
@@ -165,7 +165,7 @@ fn respond(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<
         let (response, suspect) = (request.response, &request.suspect);
         let hint = threats
             .action(response, suspect)
-            .map(|_| format!("; threat undo {number} takes it back"));
+            .map(|_| format!("; to end it: threat undo {number}"));
         let text = format_args!("{} {suspect}{}", response.name(), hint.unwrap_or_default());
         report.text("").line(text);
         threats.record(around, request, None);

@@ -83,6 +83,14 @@ pub struct Event {
     pub took: Duration,
 }
 
+/// An address from which somebody has logged in.
+struct Operator {
+    address: IpAddr,
+    at: Instant,
+    /// Of SSH; `None` for the token.
+    key: Option<u32>,
+}
+
 pub struct Threats {
     mode: ThreatMode,
     /// For evidence that needs a connection or a program, and for the rest.
@@ -92,7 +100,7 @@ pub struct Threats {
     handshakes: (u64, u64),
     is_audit_broken: bool,
     /// With when each has last shown the token, the oldest first.
-    operators: Vec<(IpAddr, Instant)>,
+    operators: Vec<Operator>,
     events: VecDeque<Event>,
     actions: Vec<Action>,
     /// When the first of the actions ends.
@@ -134,7 +142,12 @@ impl Threats {
     fn on_evidence(&mut self, around: &mut Around, evidence: Evidence) {
         let Evidence { at, suspect, deed } = evidence;
         let (sign, attempt) = match deed {
-            Deed::RightSecret => return self.on_operator(at, &suspect),
+            Deed::RightSecret => return self.on_operator(at, &suspect, None),
+            Deed::RightKey(key) => return self.on_operator(at, &suspect, Some(key)),
+            Deed::RemovedKey(key) => {
+                self.operators.retain(|it| it.key != Some(key));
+                return self.on_actions_changed(around);
+            }
             _ if self.mode == ThreatMode::Off => return,
             Deed::WrongSecret(guess) => (Sign::Guessing, Attempt::Of(guess)),
             Deed::ClosedPort(port) => (Sign::PortScan, Attempt::Of(port)),
@@ -151,15 +164,19 @@ impl Threats {
         }
     }
 
-    fn on_operator(&mut self, at: Instant, suspect: &Suspect) {
+    fn on_operator(&mut self, at: Instant, suspect: &Suspect, key: Option<u32>) {
         if let Suspect::Address(address) = suspect {
             // Its wrong ones were typing errors.
             self.tallies[0].forget(suspect);
-            self.operators.retain(|(other, _)| other != address);
+            self.operators.retain(|it| it.address != *address);
             if self.operators.len() == THREAT_OPERATORS_MAX {
                 self.operators.remove(0);
             }
-            self.operators.push((*address, at));
+            self.operators.push(Operator {
+                address: *address,
+                at,
+                key,
+            });
         }
     }
 
@@ -249,6 +266,16 @@ impl Threats {
 }
 
 impl Subsystem for Threats {
+    fn visit_warnings(&self, visit: &mut dyn FnMut(&str, core::fmt::Arguments<'_>)) {
+        for action in self.actions.iter().filter(|it| it.response.is_action()) {
+            let (response, suspect) = (action.response.name(), &action.suspect);
+            visit(
+                "threat status",
+                format_args!("{response} {suspect} is in force"),
+            );
+        }
+    }
+
     /// After the commands of a tick, and before the network sends.
     fn send(&mut self, around: &mut Around) {
         while let Some(evidence) = around.evidence.pop() {

@@ -411,6 +411,7 @@ impl Session {
             (Some(Form::Json), _) | (None, ShellMode::FramedJson) => Face::Json,
             _ => Face::Text { columns },
         };
+        self.fail_if_cut();
         if face != Face::Json && self.maybe_divert_error(progress, &ran) {
             return;
         }

@@ -169,6 +169,16 @@ impl Session {
         true
     }
 
+    /// A script must not take a part of an answer for all of it.
+    pub(super) fn fail_if_cut(&mut self) {
+        let remote = self.remote.as_mut().filter(|it| !it.is_interactive);
+        if let Some(remote) = remote.filter(|_| self.report.is_cut()) {
+            let text = b"error: the answer was cut; copy large files with scp\n";
+            remote.pipe.borrow_mut().errors.extend(text);
+            remote.verdict = remote.verdict.and(Verdict::Failed);
+        }
+    }
+
     /// `exit`, or Ctrl-D; says whether this is a session that can end.
     pub(super) fn maybe_exit(&mut self, verdict: Verdict) -> bool {
         self.note_verdict(verdict);

@@ -149,6 +149,16 @@ impl Place {
         }
     }
 
+    /// Scripts rely on it that `rmdir` never deletes data.
+    pub async fn remove(cx: &mut Cx, path: &str, is_directory: bool) -> Result<(), Failure> {
+        let place = Self::find(cx, path, Use::Remove).await?;
+        match (is_directory, place.stat(cx).await?.size_bytes) {
+            (true, Some(_)) => Err(FatError::NotADirectory.into()),
+            (false, None) => Err(FatError::IsADirectory.into()),
+            _ => place.change(cx, Act::Remove).await,
+        }
+    }
+
     /// `act` removes, makes a directory, or moves.
     pub async fn change(&self, cx: &mut Cx, act: Act) -> Result<(), Failure> {
         match (self, act) {

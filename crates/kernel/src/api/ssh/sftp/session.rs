@@ -161,12 +161,8 @@ impl Session {
             // There are no owners and permissions, and the time is that of writing.
             Request::SetStat(_, None) | Request::SetStatOpen(_, None) => {}
             Request::Close(handle) => self.close(cx, handle).await?,
-            Request::Remove(path) => {
-                Place::find(cx, path, Use::Remove)
-                    .await?
-                    .change(cx, Act::Remove)
-                    .await?
-            }
+            Request::Remove(path) => Place::remove(cx, path, false).await?,
+            Request::RemoveDirectory(path) => Place::remove(cx, path, true).await?,
             Request::MakeDirectory(path) => {
                 let place = Place::find(cx, path, Use::MakeDirectory).await?;
                 place.change(cx, Act::MakeDirectory).await?;
