@@ -13,6 +13,7 @@ const REPEATED: [&str; 2] = ["alert", "ssh-key"];
 
 /// Later words override earlier ones.
 pub fn translate([meta, network, user]: &Files) -> Result<Vec<String>, &'static str> {
+    let user = user.trim_start_matches('\u{feff}');
     if !user.trim().is_empty() && !user.starts_with("#cloud-config") {
         return Err("user-data does not begin with #cloud-config; the disk is ignored");
     }
@@ -36,9 +37,13 @@ pub fn translate([meta, network, user]: &Files) -> Result<Vec<String>, &'static 
         }
     }
     // With a blank in it, a secret would be shown in part; an empty value is reported.
-    let word = |(key, value): (&str, String)| match value.contains(char::is_whitespace) {
-        true => format!("{key}="),
-        false => format!("{key}={value}"),
+    let word = |(key, value): (&str, String)| {
+        // cloud-init's own keys have underscores, and as an unknown key, `cluster_key` would be shown with its value.
+        let key = key.replace('_', "-");
+        match value.contains(char::is_whitespace) {
+            true => format!("{key}="),
+            false => format!("{key}={value}"),
+        }
     };
     Ok(words.into_iter().map(word).collect())
 }

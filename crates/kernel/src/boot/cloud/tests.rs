@@ -61,6 +61,12 @@ fn words(files: [&str; 3]) -> Result<String, &'static str> {
 }
 
 #[test]
+fn a_byte_order_mark_and_underscores_are_forgiven() {
+    let user = "\u{feff}#cloud-config\nrayos:\n  cluster_key: secret\n";
+    assert_eq!(words(["", "", user]).unwrap(), "cluster-key=secret");
+}
+
+#[test]
 fn authorized_keys_become_settings() {
     let user =
         "#cloud-config\nssh_authorized_keys:\n- ssh-ed25519 AAAA me@home\n- 'ssh-rsa BBBB'\n";

@@ -120,6 +120,9 @@ impl Threats {
         {
             return Err("the address is this node's");
         }
+        if matches!(address, IpAddr::V6(it) if it.is_unicast_link_local()) {
+            return Err("all link-local hosts share one network; block one with firewall add");
+        }
         let mut protected = self.protected(around).into_iter();
         protected
             .find(|it| it.0 == address)

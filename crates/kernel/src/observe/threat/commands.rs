@@ -137,7 +137,10 @@ fn target(call: &Call<'_>, index: usize) -> Result<Suspect, Failure> {
         Some(("container", name)) => name::parse(name).map(Suspect::Container),
         Some(("vm", name)) => name::parse(name).map(Suspect::Machine),
         _ if word == "node" => Some(Suspect::Node),
-        _ => word.parse().ok().map(|it| Suspect::Address(network_of(it))),
+        _ => word
+            .parse()
+            .ok()
+            .map(|it: core::net::IpAddr| Suspect::Address(network_of(it.to_canonical()))),
     };
     let suspect = suspect.or_else(|| Subject::parse(word).map(Suspect::Subject));
     suspect.ok_or_else(|| {
