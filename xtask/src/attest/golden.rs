@@ -14,7 +14,13 @@ use crate::kernel_digests;
 use crate::qemu::Boot;
 
 /// Settings whose values are never shown, and so never measured as they are.
-const SECRETS: [&str; 4] = ["token=", "tpm-owner=", "cluster-key=", "disk-key="];
+const SECRETS: [&str; 5] = [
+    "token=",
+    "tpm-owner=",
+    "cluster-key=",
+    "disk-key=",
+    "ntp-key=",
+];
 const HIDDEN: &str = "(hidden)";
 /// A token that the kernel takes.
 const TOKEN_BYTES: std::ops::RangeInclusive<usize> = 8..=64;
