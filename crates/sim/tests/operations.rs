@@ -124,9 +124,9 @@ fn an_operation_without_an_answer_ends_by_its_deadline() {
     desk.set_mood(DiskMood::Silent);
     desk.type_at(SERIAL, "disk read disk0 1\r");
     desk.run(LATE);
-    let answer = desk.answer(SERIAL);
-    // Meanwhile, the console shows a warning about the stalled disk.
-    assert!(answer.contains("error: timed out after 30"), "{answer}");
+    let text = desk.screens[SERIAL].text();
+    assert!(text.contains("\nerror: timed out after 30"), "{text}");
+    assert!(desk.answer(SERIAL).contains("health: disk-stall of disk0"));
 }
 
 #[test]

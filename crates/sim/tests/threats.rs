@@ -80,13 +80,12 @@ fn a_guesser_is_blocked_until_that_is_undone_or_expires() {
 fn nobody_can_have_an_operator_a_gateway_or_a_forged_address_blocked() {
     let mut stage = Stage::new(1, "threat=respond");
     assert_eq!(stage.get(50, TOKEN).unwrap(), "HTTP/1.1 200 OK");
-    for (from, why) in [(50, "an operator has logged in"), (1, "is a gateway")] {
+    for (from, why) in [
+        (50, "an operator has logged in"),
+        (1, "the address is a gateway"),
+    ] {
         guess(&mut stage, from, 12);
-        expect(
-            &mut stage,
-            "threat events",
-            &format!("block: the address {why}"),
-        );
+        expect(&mut stage, "threat events", &format!("block: {why}"));
         assert!(is_served(&mut stage, from));
     }
     for packet in 0..6000 {
