@@ -150,7 +150,7 @@ impl Site {
 }
 
 #[test]
-fn stock_clients_work_and_objects_outlive_a_flipped_bit_and_a_node() -> Result<()> {
+fn stock_clients_work_and_objects_outlive_a_flipped_bit_and_any_node() -> Result<()> {
     let mut site = Site::with_objects(3, 4)?;
     site.client(2, "ordinary")?;
     let status = site.ask(2, "diststore status")?;
@@ -165,7 +165,15 @@ fn stock_clients_work_and_objects_outlive_a_flipped_bit_and_a_node() -> Result<(
         "diststore status",
         &format!("\"repaired\":{},", site.mebibytes.div_ceil(32)),
     )?;
-    site.expect_state(2, "degraded")
+    site.expect_state(2, "degraded")?;
+    for (returning, lost) in [(1, 2), (2, 3)] {
+        site.cluster.start(&[returning])?;
+        site.expect_state(returning, "healthy")?;
+        site.cluster.crash(lost)?;
+        site.expect(returning, "kv set ready again", "OK")?;
+        site.client(returning, "verify")?;
+    }
+    Ok(())
 }
 
 #[test]

@@ -11,6 +11,7 @@ use rayos_tests::lab::guest::Guest;
 use rayos_tests::lab::{GUEST, Lab, host};
 use rayos_tests::{form, poll, screen};
 use serde_json::json;
+use xtask::image::update;
 use xtask::qemu::devices::{Backend, Device, HARDWARE_ADDRESS, Role};
 use xtask::qemu::model::Model;
 use xtask::qemu::{Boot, Machine, Medium, Payload, Platform, Shape};
@@ -20,11 +21,12 @@ use xtask::workspace::Scratch;
 use crate::hotplug::{address_of, qmp, soon};
 
 const WITHIN: Duration = Duration::from_secs(20);
+const UPDATE_KEY: [u8; 32] = [7; 32];
 const ADDRESS: IpAddr = IpAddr::V4(GUEST);
 
 fn disk(scratch: &Scratch, model: Model) -> Result<(PathBuf, Device)> {
     let path = scratch.path().join(model.name);
-    File::create(&path)?.set_len(96 << 20)?;
+    File::create(&path)?.set_len(768 << 20)?;
     Ok((
         path.clone(),
         Device::new("disk0", Role::Disk(path)).model(model),
@@ -54,6 +56,11 @@ fn has_no_errors(guest: &mut Guest) -> Result<()> {
 
 /// Tries all models before it fails.
 fn with_each(models: &[Model], test: fn(Model) -> Result<()>) {
+    let (models, missing): (Vec<Model>, Vec<Model>) =
+        models.iter().partition(|it| it.is_emulated());
+    missing
+        .iter()
+        .for_each(|it| println!("{} is skipped: this QEMU does not have it", it.name));
     let failures = models
         .iter()
         .filter_map(|it| test(*it).context(it.name).err());
@@ -102,6 +109,43 @@ fn every_disk_keeps_its_files_when_it_is_reset_or_unplugged_under_load() {
         press_power_button(guest)?;
         Exchange::of(&path)?.check()
     });
+}
+
+#[test]
+fn a_machine_without_pci_has_the_disk_and_the_card_that_its_settings_name() -> Result<()> {
+    let scratch = Scratch::new()?;
+    let (path, _) = disk(&scratch, Model::NVME)?;
+    let drive = format!("if=none,id=d,format=raw,file={}", path.display());
+    let mut shape = Shape::new(Boot::Pvh)
+        .platform(Platform::Microvm)
+        .device(&["-machine", "ioapic2=off"])
+        .device(&["-global", "virtio-mmio.force-legacy=false"])
+        .device(&["-drive", &drive, "-netdev", "user,id=n"])
+        .device(&["-device", "virtio-blk-device,drive=d,bus=virtio-mmio-bus.0"])
+        .device(&[
+            "-device",
+            "virtio-net-device,netdev=n,bus=virtio-mmio-bus.1",
+        ]);
+    // The third place is empty.
+    for place in 0..3 {
+        let (address, line) = (0xfeb0_0000u32 + 512 * place, 16 + place);
+        shape = shape.setting(&format!("virtio_mmio.device=512@{address:#x}:{line}"));
+    }
+    let mut guest = Guest::boot_plain(&shape)?;
+    expect(&mut guest, "log warn", "no virtio device at 0xfeb00400")?;
+    expect(&mut guest, "status", "10.0.2.15")?;
+    guest.lay_out()?;
+    guest.ask("put kept.txt from before")?;
+    guest.ask("device reset mmio0")?;
+    guest.ask("put second.txt from afterwards")?;
+    expect(&mut guest, "cat kept.txt", "from before")?;
+    let stats = guest.ask("device stats")?;
+    let interrupts = stats.column("devices", "interrupts")?;
+    ensure!(
+        interrupts.len() == 2 && interrupts.iter().all(|it| it.as_u64() > Some(0)),
+        "{interrupts:?}"
+    );
+    has_no_errors(&mut guest)
 }
 
 fn press_power_button(mut guest: Guest) -> Result<()> {
@@ -208,6 +252,7 @@ fn installs(boot: Boot, model: Model) -> Result<()> {
     let pc = Shape::new(boot)
         .medium(Medium::UsbStorage)
         .virtio(card)
+        .setting(&update::setting(&UPDATE_KEY))
         .device(&["-machine", "i8042=off"]);
     let first = pc
         .clone()
@@ -243,17 +288,63 @@ fn installs(boot: Boot, model: Model) -> Result<()> {
     );
 
     // That the shell answers in JSON is a setting from the stick.
-    let machine = Machine::start(
-        &pc.virtio(device.with("bootindex=1")),
-        &Payload::Installed,
-        soon(),
-    )?;
-    let mut guest = Guest {
-        session: Session::over(Line::to_machine(machine)?),
-    };
-    guest.session.wait_until_ready(3 * WITHIN)?;
+    let pc = pc.virtio(device.with("bootindex=1"));
+    let mut guest = boot_installed(&pc)?;
     expect(&mut guest, "cat hardware.txt", "8086:10d3 class 020000")?;
-    has_no_errors(&mut guest)
+    has_no_errors(&mut guest)?;
+    updates(guest, &pc)
+}
+
+fn boot_installed(pc: &Shape) -> Result<Guest> {
+    let machine = Machine::start(pc, &Payload::Installed, soon())?;
+    let mut session = Session::over(Line::to_machine(machine)?);
+    session.wait_until_ready(6 * WITHIN)?;
+    Ok(Guest { session })
+}
+
+/// Brings a file to the node over the network, and says what `update install` answers.
+fn offer(guest: &mut Guest, package: Vec<u8>) -> Result<String> {
+    let (port, _) = xtask::serve_once::serve_once(package)?;
+    expect(guest, "dhcp status", "10.0.2.15")?;
+    guest.ask(&format!("net fetch http://10.0.2.2:{port}/ -o new"))?;
+    Ok(guest.attempt("update install new")?.1)
+}
+
+/// A kernel with another help text stays; one that faults at its entry does not.
+fn updates(mut guest: Guest, pc: &Shape) -> Result<()> {
+    let mut kernel = update::stripped(&xtask::kernel::ensure(pc.build)?)?;
+    let help = b"update the kernel of an installed node";
+    let at = kernel
+        .windows(help.len())
+        .position(|it| it == help)
+        .context("no help text")?;
+    kernel[at..at + 6].copy_from_slice(b"UPDATE");
+    let good = update::package(&kernel, "good", &UPDATE_KEY)?;
+    let foreign = update::package(&kernel, "foreign", &[8; 32])?;
+    for (package, answer) in [
+        (&foreign[..9000], "not signed"),
+        (&good[..9000], "damaged"),
+        (&good[..], "reboot to try it"),
+    ] {
+        let said = offer(&mut guest, package.to_vec())?;
+        ensure!(said.contains(answer), "{said}");
+    }
+    // The power is cut each time.
+    drop(guest);
+    let mut guest = boot_installed(pc)?;
+    expect(&mut guest, "log info", "good is ready")?;
+    // The entry point, in the ELF header.
+    kernel[24..32].fill(0);
+    let said = offer(&mut guest, update::package(&kernel, "bad", &UPDATE_KEY)?)?;
+    ensure!(said.contains("reboot to try it"), "{said}");
+    drop(guest);
+    let crash = boot_installed(pc)
+        .err()
+        .context("the bad kernel was not tried")?;
+    ensure!(crash.to_string().contains("reset the machine"), "{crash:#}");
+    let mut guest = boot_installed(pc)?;
+    expect(&mut guest, "update status", "rolled back")?;
+    expect(&mut guest, "help update", "UPDATE the kernel").map(drop)
 }
 
 #[test]

@@ -16,6 +16,7 @@ mod files;
 mod flash;
 mod fleets;
 mod foresight;
+mod forwarding_cores;
 mod guests;
 mod guide;
 mod hardware;

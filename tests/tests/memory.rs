@@ -40,14 +40,15 @@ fn the_heap_grows_beyond_its_share_and_gives_the_memory_back() -> Result<()> {
 }
 
 fn boot(memory_mib: u32, cores: u32) -> Result<Node> {
+    boot_shaped(|shape| shape.memory_mib(memory_mib).cores(cores))
+}
+
+fn boot_shaped(change: impl Fn(Shape) -> Shape) -> Result<Node> {
     let scratch = Scratch::new()?;
     let module = examples::build(PAGES_SOURCE, scratch.path())?;
     let code = compile::program(&module, &scratch.path().join("pages.native"))?;
     Node::boot_shaped("native", &[code.path], |shape| {
-        shape
-            .memory_mib(memory_mib)
-            .cores(cores)
-            .setting(&code.setting)
+        change(shape).setting(&code.setting)
     })
 }
 
@@ -147,6 +148,45 @@ fn containers_that_want_more_than_the_machine_has_get_every_page_back() -> Resul
     start(&mut node, 0, 1, "0")?;
     expect_round(&mut node, 1, 1)?;
     ensure!(node.guest.ask("mem")?.number("heap", "heap_refused")? == 0);
+    node.guest.is_well()
+}
+
+#[test]
+fn pages_come_from_the_node_of_their_core_until_it_is_full() -> Result<()> {
+    // Programs run on core 1, whose node has the lower 96 MiB; without NUMA, they would get the highest frames.
+    let mut node = boot_shaped(|shape| {
+        let numa = "-object memory-backend-ram,id=low,size=96M -object memory-backend-ram,id=high,size=160M \
+            -numa node,nodeid=0,cpus=1,memdev=low -numa node,nodeid=1,cpus=0,memdev=high";
+        shape
+            .memory_mib(256)
+            .cores(2)
+            .device(&numa.split(' ').collect::<Vec<_>>())
+    })?;
+    let unused_low = |node: &mut Node| -> Result<u64> {
+        let low = node.guest.ask("mem numa | where node=0")?;
+        let bytes =
+            |column| Ok::<_, anyhow::Error>(low.column("nodes", column)?[0].as_u64().unwrap_or(0));
+        ensure!((bytes("unused_bytes")?..=96 << 20).contains(&bytes("usable_bytes")?));
+        bytes("unused_bytes")
+    };
+    let before = unused_low(&mut node)?;
+    start(&mut node, 0, 8, "10")?;
+    expect_round(&mut node, 1, 8)?;
+    ensure!(unused_low(&mut node)? + (8 << 20) <= before);
+    ensure!(
+        node.guest
+            .ask("mem numa")?
+            .number("pages of workloads", "remote")?
+            == 0
+    );
+    start(&mut node, 1, before >> 20, "10")?;
+    expect_round(&mut node, 2, 1)?;
+    ensure!(
+        node.guest
+            .ask("mem numa")?
+            .number("pages of workloads", "remote")?
+            > 0
+    );
     node.guest.is_well()
 }
 

@@ -11,6 +11,8 @@ use xtask::session::Session;
 const TITLE: &str = "self test";
 /// A self test that neither passes nor fails in this time, beside what it was asked to take, hangs.
 const END_WITHIN: Duration = Duration::from_secs(60);
+/// A core may be done before the next one has begun, and the test must not end then. That is rare, so it is repeated.
+const ROUNDS: usize = 30;
 
 fn boot(cores: u32) -> anyhow::Result<Session> {
     report::boot(&Shape::new(Boot::Pvh).cores(cores))
@@ -58,12 +60,14 @@ fn every_exception_is_handled_on_every_core() {
     let mut passed_on_one = None;
     for cores in [1, 2, 4] {
         let mut session = boot(cores).unwrap();
-        let outcome = run(&mut session, "exceptions", END_WITHIN).unwrap();
-        is_proved(&outcome).unwrap();
-        // All 32 stubs were entered, and some exceptions were raised besides; on each core the same.
-        let on_one = *passed_on_one.get_or_insert(outcome.passed);
-        assert!(on_one > 32, "{outcome:?}");
-        assert_eq!(outcome.passed, u64::from(cores) * on_one, "{cores} cores");
+        for _ in 0..ROUNDS {
+            let outcome = run(&mut session, "exceptions", END_WITHIN).unwrap();
+            is_proved(&outcome).unwrap();
+            // All 32 stubs were entered, and some exceptions were raised besides; on each core the same.
+            let on_one = *passed_on_one.get_or_insert(outcome.passed);
+            assert!(on_one > 32, "{outcome:?}");
+            assert_eq!(outcome.passed, u64::from(cores) * on_one, "{cores} cores");
+        }
     }
 }
 

@@ -32,7 +32,7 @@ pub struct Options {
     long: bool,
 
     /// Run only one part
-    #[arg(long, value_parser = ["machine", "simulation", "attacks"])]
+    #[arg(long, value_parser = ["machine", "failures", "crashes", "attacks"])]
     only: Option<String>,
 
     /// Score forecasts on a recorded series instead: a sample a line, in its last field
@@ -145,7 +145,7 @@ impl MachineDrill {
     }
 
     pub fn run_strategies(&mut self) -> anyhow::Result<()> {
-        for strategy in ["reset-network", "reset-display", "restart-driver disk0"] {
+        for strategy in ["reset-network", "reset-display", "restart-subsystem disk0"] {
             let took = self.ask(&format!("recover run {strategy}"))?["fields"]["took_ns"].as_u64();
             self.note(
                 strategy,

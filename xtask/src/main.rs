@@ -39,6 +39,7 @@ enum Task {
     Train,
     Flash(flash::Options),
     Image(image::Options),
+    Update(image::update::Options),
     Kernel(kernel::Options),
     /// Verify an exported audit trail
     Audit(delegate::Words),
@@ -65,6 +66,7 @@ fn main() -> ExitCode {
         Task::Train => drill::train(),
         Task::Flash(options) => flash::command(&options),
         Task::Image(options) => image::command(&options),
+        Task::Update(options) => image::update::command(&options),
         Task::Kernel(options) => kernel::command(&options),
         Task::Audit(words) => delegate::check("audit", words),
         Task::Guest(options) => guest::command(&options),

@@ -80,7 +80,12 @@ impl Namespace {
 
     /// Makes a tap whose frames carry virtio's header.
     pub fn add_tap(&self, name: &str) -> anyhow::Result<()> {
-        self.ip(&format!("tuntap add dev {name} mode tap vnet_hdr"))
+        self.add_tap_with(name, "")
+    }
+
+    /// With further words of `ip tuntap add`, such as `multi_queue`.
+    pub fn add_tap_with(&self, name: &str, flags: &str) -> anyhow::Result<()> {
+        self.ip(format!("tuntap add dev {name} mode tap vnet_hdr {flags}").trim_end())
             .map_err(|error| anyhow::Error::from(Unusable(format!("{error:#}; {REMEDY}"))))?;
         self.ip(&format!("link set {name} up")).map(|_| ())
     }

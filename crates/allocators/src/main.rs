@@ -6,8 +6,10 @@ extern crate alloc;
 #[path = "../../kernel/src/memory/allocators/mod.rs"]
 mod allocators;
 
+use allocators::buddy::Buddy;
 use allocators::region::{Region, STRATEGIES};
 use allocators::trace::Trace;
+use buddy_system_allocator::FrameAllocator;
 use std::alloc::{GlobalAlloc, Layout};
 use std::ptr::NonNull;
 use std::time::Instant;
@@ -15,6 +17,9 @@ use talc::base::{Talc, binning::DefaultBinning};
 use talc::source::Manual;
 
 const REGION_BYTES: usize = 64 << 20;
+const FRAME_BYTES: usize = 4096;
+/// Those of a machine with 256 MiB; the address 0 means no block.
+const FRAMES: std::ops::Range<usize> = 1..65_536;
 
 macro_rules! peer {
     ($kind:ty, |$it:ident, $block:ident, $layout:ident| $allocate:expr, $free:expr) => {
@@ -56,6 +61,39 @@ peer!(
     |it, block, layout| NonNull::new(it.alloc(layout)),
     it.dealloc(block.as_ptr(), layout)
 );
+
+/// The kernel uses its buddy for frames, so it is compared in that unit, too.
+struct InFrames<A>(A);
+
+impl Region for InFrames<Buddy<'_>> {
+    fn allocate(&mut self, layout: Layout) -> Option<usize> {
+        let count = layout.size().div_ceil(FRAME_BYTES);
+        let first = self.0.lowest(count)?;
+        self.0.mark(first..first + count, false);
+        Some(first * FRAME_BYTES)
+    }
+
+    /// # Safety
+    ///
+    /// See the trait.
+    unsafe fn free(&mut self, address: usize, layout: Layout) {
+        let first = address / FRAME_BYTES;
+        self.0.mark(first..first + layout.size().div_ceil(FRAME_BYTES), true);
+    }
+}
+
+impl Region for InFrames<FrameAllocator> {
+    fn allocate(&mut self, layout: Layout) -> Option<usize> {
+        Some(self.0.alloc(layout.size().div_ceil(FRAME_BYTES))? * FRAME_BYTES)
+    }
+
+    /// # Safety
+    ///
+    /// See the trait.
+    unsafe fn free(&mut self, address: usize, layout: Layout) {
+        self.0.dealloc(address / FRAME_BYTES, layout.size().div_ceil(FRAME_BYTES));
+    }
+}
 
 fn main() -> std::io::Result<()> {
     let (mut memory, begun) = (vec![1; REGION_BYTES / 8], Instant::now());
@@ -99,6 +137,12 @@ fn main() -> std::io::Result<()> {
             show("buddy_system_allocator", &mut buddy);
         }
         show("mimalloc", &mut mimalloc::MiMalloc);
+        let mut tables = [0; Buddy::words_for(FRAMES.end)];
+        let (mut ours, mut peer) = (Buddy::new(&mut tables), FrameAllocator::new());
+        ours.mark(FRAMES, true);
+        peer.insert(FRAMES);
+        show("buddy, in frames", &mut InFrames(ours));
+        show("FrameAllocator", &mut InFrames(peer));
     }
     Ok(())
 }

@@ -60,6 +60,19 @@ impl Seat {
         }
     }
 
+    fn is_at_rest(self, around: &Around) -> bool {
+        matches!(self, Self::Subsystem(place, _) if !around.is_awake(place))
+    }
+
+    /// Can its session wait for the next round?
+    fn may_skip(self, session: &Session, around: &Around) -> bool {
+        let is_left_out = match self {
+            Self::Machine(_) => !around.ends_round(),
+            Self::Subsystem(..) => self.is_at_rest(around),
+        };
+        is_left_out && session.is_quiet()
+    }
+
     /// Whose commands are typed there.
     fn asker(self, around: &mut Around) -> Asker {
         match self {
@@ -124,14 +137,14 @@ impl Kernel {
         if self.is_stopped {
             return None;
         }
-        self.around.tick.ticks += 1;
+        let mut now = self.around.now();
+        self.around.begin_tick(now);
         let phases = [Self::sense, Self::decide, Self::shell, Self::act];
         for (index, phase) in phases.into_iter().enumerate() {
-            let start = self.around.now();
             phase(self);
-            self.account(index, start);
+            now = self.account(index, now);
         }
-        let now = self.around.now();
+        self.around.end_tick();
         let polls_at = self.around.polls_at.take();
         if polls_at.is_none() && self.around.machine.rest_devices(now) {
             return Some(now);
@@ -140,9 +153,8 @@ impl Kernel {
         let sessions = self.sessions.iter();
         let sessions = sessions.filter_map(|(session, _)| session.next_deadline(now));
         let sessions = sessions.chain(self.remotes.iter().filter_map(|it| it.next_deadline(now)));
-        let subsystems = around.subsystems();
-        let subsystems = subsystems.filter_map(|it| it.next_deadline(around));
         let own = [
+            around.subsystems_deadline(),
             (!around.logins.is_empty()).then_some(now),
             around.machine.next_device_deadline(now),
             polls_at,
@@ -150,10 +162,11 @@ impl Kernel {
             around.background_deadline(now),
         ];
         let own = own.into_iter().flatten();
-        sessions.chain(subsystems).chain(own).min()
+        sessions.chain(own).min()
     }
 
-    fn account(&mut self, index: usize, start: Instant) {
+    /// Returns the time at which the phase has ended.
+    fn account(&mut self, index: usize, start: Instant) -> Instant {
         let now = self.around.now();
         let used = now.since(start);
         let phase = &mut self.around.tick.phases[index];
@@ -165,6 +178,7 @@ impl Kernel {
             let trace = self.around.trace();
             trace.push(now, 0, Kind::SlowTick, used, budget);
         }
+        now
     }
 
     /// Rings to drivers, sectors to askers, frames to connections, keys to consoles.
@@ -175,20 +189,26 @@ impl Kernel {
             self.around.on_power_button();
         }
         self.around.deliver_jobs();
-        self.around.each(|it, around| it.receive(around));
+        self.around.each_awake(|it, around| it.receive(around));
         if !self.around.is_listening() {
             return;
         }
         for (session, seat) in &mut self.sessions {
-            if let Some(console) = seat.console(&mut self.around) {
+            if !seat.is_at_rest(&self.around)
+                && let Some(console) = seat.console(&mut self.around)
+            {
                 session.receive(console);
             }
+        }
+        let is_due = |it: &Session| it.next_deadline(now).is_some_and(|due| due <= now);
+        if all_sessions(&self.sessions, &self.remotes).any(is_due) {
+            self.around.wake_all();
         }
     }
 
     /// What has come and what time it is, to the subsystems.
     fn decide(&mut self) {
-        self.around.each(|it, around| it.step(around));
+        self.around.each_awake(|it, around| it.step(around));
         self.is_stopped = self.around.maybe_power();
     }
 
@@ -204,6 +224,9 @@ impl Kernel {
         }
         self.remotes.retain_mut(|it| it.step(&mut self.around));
         for (session, seat) in &mut self.sessions {
+            if seat.may_skip(session, &self.around) {
+                continue;
+            }
             let Some(console) = seat.console(&mut self.around) else {
                 session.leave();
                 if let Seat::Subsystem(place, index) = seat {
@@ -245,8 +268,11 @@ impl Kernel {
     /// Answers to consoles, what is to happen once they are out, requests to disks, and
     /// segments to ports.
     fn act(&mut self) {
+        let now = self.around.now();
         for (session, seat) in &mut self.sessions {
-            let now = self.around.now();
+            if seat.may_skip(session, &self.around) {
+                continue;
+            }
             let Some(console) = seat.console(&mut self.around) else {
                 continue;
             };
@@ -262,7 +288,10 @@ impl Kernel {
         for remote in &mut self.remotes {
             remote.send(&mut self.around);
         }
-        self.around.each_back(|it, around| it.send(around));
+        if !self.around.evidence.is_empty() {
+            self.around.wake_all();
+        }
+        self.around.each_awake_back(|it, around| it.send(around));
         self.is_stopped = self.is_stopped || self.around.maybe_power();
     }
 }

@@ -62,6 +62,8 @@ limits! {
     THREAD_NAME_MAX = 24;
     /// Ranges of the memory map, after neighbours are merged.
     MEMORY_RANGES_MAX = 128;
+    /// Ranges of memory whose NUMA node is known.
+    NUMA_RANGES_MAX = 16;
     /// Mapped ranges of device registers; a PCI device needs two.
     MMIO_RANGES_MAX = 160;
     /// Jobs that wait for a core: some for each.
@@ -97,6 +99,8 @@ limits! {
     VIRTIO_QUEUE_ENTRIES_MAX = 256;
     /// Network ports; each has buffers of its own.
     NETWORK_PORTS_MAX = 4;
+    /// Cores that only forward frames, each with a pair of queues of every card.
+    FORWARDING_CORES_MAX = 4;
     /// Receive buffers of a port; fewer on machines with little memory.
     NETWORK_RECEIVE_FRAMES_MAX = 256;
     /// Send buffers of a port, for frames of normal size.

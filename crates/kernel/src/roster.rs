@@ -28,6 +28,7 @@ pub static ROSTER: &[Entry] = &[
     mesh::gateway::ENTRY,
     resilience::settings::ENTRY,
     resilience::chronicle::ENTRY,
+    resilience::update::ENTRY,
     observe::history::ENTRY,
     observe::profile::ENTRY,
     api::web::ENTRY,

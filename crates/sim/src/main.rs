@@ -9,7 +9,7 @@ use std::io::{self, Write};
 use std::process::ExitCode;
 
 const USAGE: &str = "usage: rayos-sim io [SCHEDULER|all] [WORKLOAD], rayos-sim operations, rayos-sim schedule [FILE], \
-    rayos-sim drill all|simulation|attacks short|long, rayos-sim train FILE, or rayos-sim series FILE PER_DAY ANOMALIES";
+    rayos-sim drill all|failures|crashes|attacks short|long, rayos-sim train FILE, or rayos-sim series FILE PER_DAY ANOMALIES";
 
 fn main() -> ExitCode {
     let words: Vec<String> = std::env::args().skip(1).collect();
@@ -54,14 +54,19 @@ fn main() -> ExitCode {
 }
 
 fn run_drill(part: &str, is_long: bool) -> ExitCode {
-    let mut ending = ExitCode::SUCCESS;
-    if part != "attacks" {
-        ending = conclude(drill::report(is_long));
+    let is_wanted = |name| part == name || part == "all";
+    for (name, run) in [
+        ("failures", drill::failures as fn(_) -> _),
+        ("crashes", drill::crashes),
+    ] {
+        if is_wanted(name) && conclude(run(is_long)) != ExitCode::SUCCESS {
+            return ExitCode::FAILURE;
+        }
     }
-    if part != "simulation" {
+    if is_wanted("attacks") {
         print!("{}", rayos_sim::attacks::report(is_long));
     }
-    ending
+    ExitCode::SUCCESS
 }
 
 fn train(file: &str) -> ExitCode {

@@ -4,6 +4,7 @@ use rayos_kernel::base::machine::PowerAction;
 use rayos_kernel::base::time::Duration;
 use rayos_kernel::foresight::health::signals::Signal;
 use rayos_kernel::workloads::containers::Containers;
+use rayos_kernel::workloads::schedule::gauge::Gauge;
 use rayos_sim::drill::curve::Form;
 use rayos_sim::drill::detection::{GRADUAL, Tally, plan};
 use rayos_sim::drill::recovery::{CASES, compare, long_run};
@@ -115,7 +116,17 @@ fn a_reserve_keeps_new_containers_out_of_memory_that_will_be_needed() {
         world.machine(0).hardware.leaked_bytes = second << 20;
         world.run_for(SECOND);
     }
+    let offered = |world: &mut rayos_sim::World| {
+        Gauge::default()
+            .capacity(world.kernel(0).around())
+            .memory_bytes
+    };
+    let before = offered(&mut world);
     world.answer_of(0, "predict reserve balanced");
+    assert!(
+        offered(&mut world) < before,
+        "the scheduler is offered the reserve"
+    );
     let refused = world.ask(0, "containers run a.wasm --memory 1M").text;
     assert!(
         refused.contains("reserved for forecast growth"),

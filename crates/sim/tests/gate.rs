@@ -167,6 +167,7 @@ fn every_look_succeeds_for_who_holds_nothing() {
         "history",
         "profile",
         "mem pools",
+        "mem numa",
         "mem frag",
         "lb show",
         "mesh show",

@@ -202,7 +202,8 @@ fn bad_news_appears_above_the_line_that_is_being_typed() {
     log.write(now, Level::Info, "net", format_args!("not for the prompt"));
     log.write(now, Level::Warn, "net", format_args!("cable pulled"));
     desk.world.wake(0);
-    desk.run(Duration::from_millis(1));
+    // An idle session looks at the log in the next round.
+    desk.run(Duration::from_millis(21));
     let text = desk.text(SERIAL);
     assert!(
         text.contains("] warn net: cable pulled\nrayos> echo half"),

@@ -75,6 +75,30 @@ fn the_port_is_open_only_while_a_key_is_authorised() {
 }
 
 #[test]
+fn a_restart_drops_the_clients_and_keeps_the_keys() {
+    let (mut world, lan) = boot("", 0);
+    let mut peer = peer(&lan, 9);
+    world.answer_of(0, &format!("ssh add {KEY}"));
+    let (old, first) = (
+        dial(&mut world, &mut peer),
+        field(&mut world, "fingerprint"),
+    );
+    for service in ["ssh", "web", "web"] {
+        world.answer_of(0, &format!("recover run restart-subsystem {service}"));
+    }
+    let new = dial(&mut world, &mut peer);
+    assert!(!peer.socket(old).is_open() && peer.socket(new).can_recv());
+    assert_eq!(field(&mut world, "fingerprint"), first);
+    assert_eq!(field(&mut world, "connections"), "1");
+    assert!(
+        world
+            .ask(0, "net fetch http://10.77.0.1/")
+            .text
+            .contains("RayOS")
+    );
+}
+
+#[test]
 fn keys_and_the_host_key_survive_a_power_cut() {
     let (mut world, _) = boot("", 1);
     world.answer_of(0, &format!("ssh add {KEY} me@home"));

@@ -15,6 +15,16 @@ fn world(disks: Vec<DiskSettings>) -> World {
 }
 
 #[test]
+fn the_loop_sleeps_while_the_logs_of_subsystems_at_rest_are_read() {
+    let mut world = world(vec![DiskSettings::ssd(DISK_MEBIBYTES)]);
+    world.run_for(Duration::from_secs(1));
+    world.lay_out(0, "disk0");
+    world.run_for(Duration::from_secs(1));
+    let ticks = world.kernel(0).around().tick.ticks;
+    assert!(ticks < 1000, "{ticks}");
+}
+
+#[test]
 fn what_is_asked_right_behind_a_format_or_a_boot_waits_for_the_pool() {
     let mut world = world(vec![DiskSettings::hdd(DISK_MEBIBYTES)]);
     world.run_for(Duration::from_secs(1));

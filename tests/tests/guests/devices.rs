@@ -20,7 +20,30 @@ fn devices_serve_honest_drivers_and_outlast_hostile_ones() -> Result<()> {
     node.ask("threat respond quarantine vm:evil")?;
     node.expect("vm list | match evil", "paused")?;
     node.all(&["threat respond kill vm:evil", "vm type good exit"])?;
-    node.expect_nothing_left()
+    node.expect_nothing_left()?;
+    import_an_image(&mut node)
+}
+
+/// The image has the number of each chunk in all its words, and ends within a block.
+fn import_an_image(node: &mut Node) -> Result<()> {
+    let words = (0..17_000u64).map(|word| 100 + word / (8 << 10));
+    let (port, _) = xtask::serve_once::serve_once(words.flat_map(u64::to_le_bytes).collect())?;
+    node.all(&[
+        &format!("net fetch http://10.0.2.2:{port}/ -o image"),
+        "storage create tiny block 64K",
+        "vm import image good",
+        "vm start good",
+    ])?;
+    node.expect("vm logs good 1", "/24")?;
+    for chunk in 0..3 {
+        assert_eq!(
+            node.tell("good", &format!("read {chunk}"))?,
+            (100 + chunk).to_string()
+        );
+    }
+    node.expect("vm import image good", "disk of a running machine")?;
+    node.expect("vm import image tiny", "136000 bytes, not 65536")
+        .map(drop)
 }
 
 fn use_devices(node: &mut Node) -> Result<()> {

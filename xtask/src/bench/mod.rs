@@ -48,6 +48,10 @@ pub struct Options {
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=3000))]
     seconds: u32,
 
+    /// For `rt`: an instruction takes 2^N ns; with more, an hour of the guests passes sooner
+    #[arg(long, value_name = "N", default_value_t = 2, value_parser = clap::value_parser!(u8).range(0..=5))]
+    shift: u8,
+
     /// Print one JSON document
     #[arg(long)]
     json: bool,
@@ -103,7 +107,7 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
         Name::Raft => raft::bench()?,
         Name::Shards => raft::shards::bench()?,
         Name::Bft => raft::notary::bench()?,
-        Name::Rt => real_time::bench(options.seconds)?,
+        Name::Rt => real_time::bench(options.seconds, options.shift)?,
         Name::Work => work::bench(options.against.as_deref().unwrap_or_default())?,
     };
     let results = bench.run(options.runs)?;

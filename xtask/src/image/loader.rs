@@ -7,6 +7,7 @@
 //! for none.
 //!
 //! The UEFI stage also has the firmware measure the kernel's file before it is used, and hands the firmware's log over.
+//! On an installed disk, both load the kernel of an update if there is one.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -15,7 +16,7 @@ use std::time::Duration;
 use anyhow::{Context, bail, ensure};
 
 use super::compiler::Compiler;
-use super::uefi_hand_over;
+use super::{slots, uefi_hand_over};
 use crate::deadline::Deadline;
 use crate::process;
 
@@ -101,7 +102,23 @@ const EDITS: &[Edit] = &[
     Edit {
         file: "uefi/src/main.rs",
         before: "mod memory_descriptor;\n",
-        after: "mod hand_over;\nmod memory_descriptor;\n",
+        after: "mod hand_over;\nmod memory_descriptor;\nmod slots;\n",
+    },
+    Edit {
+        file: "uefi/src/main.rs",
+        before: r#"load_file_from_boot_method(image, st, "kernel-x86_64\0", boot_mode)?;"#,
+        after: r#"slots::load(st, image).or_else(|| load_file_from_boot_method(image, st, "kernel-x86_64\0", boot_mode))?;"#,
+    },
+    Edit {
+        file: "bios/stage-2/src/main.rs",
+        before: "mod screen;\n",
+        after: "mod screen;\nmod slots;\n",
+    },
+    Edit {
+        file: "bios/stage-2/src/main.rs",
+        before: r#"load_file("kernel-x86_64", KERNEL_DST, &mut fs, &mut disk, disk_buffer);"#,
+        after: r#"slots::load(disk_number, KERNEL_DST, disk_buffer)
+        .unwrap_or_else(|| load_file("kernel-x86_64", KERNEL_DST, &mut fs, &mut disk, disk_buffer));"#,
     },
     Edit {
         file: "uefi/src/main.rs",
@@ -141,10 +158,16 @@ pub fn prepare(compiler: &Compiler, directory: &Path) -> anyhow::Result<PathBuf>
         let text = edit.apply(&read(&path)?)?;
         fs::write(&path, text).with_context(|| format!("cannot write {}", path.display()))?;
     }
-    let added = copy.join(uefi_hand_over::FILE);
-    fs::write(&added, uefi_hand_over::SOURCE)
-        .with_context(|| format!("cannot write {}", added.display()))?;
+    for (file, text) in added_modules() {
+        let path = copy.join(file);
+        fs::write(&path, text).with_context(|| format!("cannot write {}", path.display()))?;
+    }
     Ok(copy)
+}
+
+fn added_modules() -> impl Iterator<Item = (&'static str, String)> {
+    let hand_over = (uefi_hand_over::FILE, uefi_hand_over::SOURCE.to_string());
+    slots::modules().into_iter().chain([hand_over])
 }
 
 /// What decides about the loader's code, for stamps.
@@ -153,7 +176,8 @@ pub fn identity() -> String {
         .iter()
         .flat_map(|edit| [edit.file, edit.before, edit.after])
         .collect();
-    format!("{VERSION} {edits} {}", uefi_hand_over::SOURCE)
+    let added: String = added_modules().map(|(_, text)| text).collect();
+    format!("{VERSION} {edits} {added}")
 }
 
 impl Edit {

@@ -5,7 +5,9 @@ mod compiler;
 pub mod config;
 pub mod files;
 mod loader;
+mod slots;
 mod uefi_hand_over;
+pub mod update;
 
 use std::collections::hash_map::DefaultHasher;
 use std::fmt::Write as _;
@@ -127,6 +129,16 @@ pub fn build(kernel: &Path, config: &str, out_dir: &Path) -> anyhow::Result<Imag
     Ok(images)
 }
 
+/// The loader reads the whole file through the firmware, and keeps it in memory while the kernel starts; what only a
+/// debugger wants stays in the kernel's own file.
+fn strip(builder: &Builder, kernel: &Path, to: &Path) -> anyhow::Result<()> {
+    let mut objcopy = Command::new(&builder.objcopy);
+    step(
+        objcopy.arg("--strip-all").arg(kernel).arg(to),
+        "cannot strip the kernel",
+    )
+}
+
 fn write_images(
     builder: &Builder,
     kernel: &Path,
@@ -134,14 +146,8 @@ fn write_images(
     images: &Images,
 ) -> anyhow::Result<()> {
     let scratch = Scratch::new().context("cannot create a temporary directory")?;
-    // The loader reads the whole file through the firmware, and keeps it in memory while the kernel starts; what
-    // only a debugger wants stays in the kernel's own file.
     let stripped = scratch.path().join(LABEL);
-    let mut objcopy = Command::new(&builder.objcopy);
-    step(
-        objcopy.arg("--strip-all").arg(kernel).arg(&stripped),
-        "cannot strip the kernel",
-    )?;
+    strip(builder, kernel, &stripped)?;
 
     let config_file = scratch.path().join("rayos.cfg");
     fs::write(&config_file, config).context("cannot write the configuration")?;

@@ -18,6 +18,8 @@ pub enum Backend {
     User,
     /// A tap that is there already. Frames carry virtio's header, so checksums and segments can be left to the host.
     Tap(String),
+    /// A tap with so many pairs of queues.
+    QueuedTap(String, u16),
     /// A unix socket on which somebody listens, as a stream of frames.
     Stream(PathBuf),
     /// Two unix sockets, a frame a datagram: `local` is QEMU's, `remote` the other side's.
@@ -251,6 +253,9 @@ impl Backend {
             Backend::User => format!("user,id={name}").into(),
             Backend::Tap(tap) => {
                 format!("tap,id={name},ifname={tap},script=no,downscript=no").into()
+            }
+            Backend::QueuedTap(tap, pairs) => {
+                format!("tap,id={name},ifname={tap},script=no,downscript=no,queues={pairs}").into()
             }
             Backend::Stream(path) => with_file(
                 &format!("stream,id={name},server=off,addr.type=unix"),

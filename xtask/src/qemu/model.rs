@@ -1,6 +1,11 @@
 //! The hardware that QEMU emulates in place of a virtio disk or card.
 
+use std::process::Command;
+use std::time::Duration;
+
 use super::devices::Role;
+use crate::deadline::Deadline;
+use crate::process;
 
 /// These variables replace the virtio devices of every machine, also in tests and benchmarks.
 const DISK_VARIABLE: &str = "RAYOS_DISK";
@@ -22,8 +27,10 @@ impl Model {
     pub const DISKS: [Self; 4] = [Self::NVME, Self::SATA, Self::SCSI, Self::USB];
 
     pub const E1000E: Self = Self::new("e1000e", "e1000e", None);
-    pub const CARDS: [Self; 3] = [
+    pub const CARDS: [Self; 5] = [
         Self::E1000E,
+        Self::new("igb", "igb", None),
+        Self::new("rtl8139", "rtl8139", None),
         Self::new("e1000", "e1000", None),
         Self::new("vmxnet3", "vmxnet3", None),
     ];
@@ -38,6 +45,16 @@ impl Model {
             device,
             controller,
         }
+    }
+
+    /// Does the installed QEMU have it? `igb` came with version 8.
+    pub fn is_emulated(self) -> bool {
+        let mut qemu = Command::new(super::PROGRAM);
+        let said = process::ask(
+            qemu.args(["-device", "help"]),
+            Deadline::after(Duration::from_secs(30)),
+        );
+        said.is_ok_and(|it| it.stdout.contains(&format!("name \"{}\"", self.device)))
     }
 
     pub fn chosen_disk() -> Option<Self> {

@@ -232,6 +232,10 @@ impl Subsystem for Agent {
         self.has_more.then_some(Instant::ZERO)
     }
 
+    fn is_at_rest(&self, _: &Around) -> bool {
+        true
+    }
+
     fn visit_measurements(&self, _: &Around, visit: &mut Visit<'_>) {
         if self.is_on {
             self.counters.visit(&[], visit);

@@ -24,6 +24,7 @@ pub const ENTRY: Entry = Entry {
     commands: &[super::commands::ROWS],
     limits: &[super::live::OWN, super::terminal::OWN],
     consoles: API_WORKERS_MAX,
+    service: Some(("web", HTTP_PORT)),
     ..Entry::of(|around| Box::new(Web::new(around)))
 };
 
@@ -206,6 +207,10 @@ impl Subsystem for Web {
         deadlines.into_iter().flatten().min()
     }
 
+    fn is_at_rest(&self, _: &Around) -> bool {
+        self.server.view().connections == 0 && self.api.next_deadline(Instant::ZERO).is_none()
+    }
+
     fn visit_usages(&self, _: &Around, visit: &mut dyn FnMut(&Usage)) {
         visit(&self.server.usage());
         self.api.visit_usages(visit);
@@ -215,6 +220,14 @@ impl Subsystem for Web {
         let view = self.view(around.get::<Network>());
         view.server.counters.visit(&[], visit);
         view.counters.visit(&[], visit);
+    }
+
+    fn retire(&mut self, around: &mut Around) {
+        for port in PORTS.into_iter().chain([HTTPS_PORT]) {
+            around
+                .get_mut::<Network>()
+                .abort_service(&mut self.ports, port);
+        }
     }
 
     fn console(&mut self, index: usize) -> Option<&mut dyn Console> {

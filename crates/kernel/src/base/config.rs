@@ -11,6 +11,7 @@ use crate::base::foresight_settings::{ForesightSettings, Reserve, StrategySet};
 use crate::base::log::Levels;
 use crate::base::membership::{self, Membership};
 use crate::base::memory_settings::{self, CompressionLevel, MemorySettings, parse_overcommit};
+use crate::base::mmio_place::MmioPlace;
 use crate::base::service::ServiceSet;
 use crate::base::time_key::TimeKey;
 use crate::base::token::{self, Secret, Token};
@@ -23,9 +24,13 @@ use rayos_ssh::Fingerprint;
 
 #[cfg(test)]
 mod tests;
+mod values;
+
+use values::*;
 
 const URL_BYTES_MAX: usize = 256;
 const SSH_KEY_SETTINGS_MAX: usize = 8;
+const MMIO_SETTINGS_MAX: usize = 16;
 const SYSLOG_BYTES_MAX: usize = 160;
 
 /// What a panic ends in.
@@ -111,6 +116,7 @@ pub struct Config {
     pub otlp: Option<Text<URL_BYTES_MAX>>,
     /// The compiler that is trusted to make machine code for the kernel.
     pub compiler: Option<Digest>,
+    pub update_key: Option<[u8; 32]>,
     /// Compiled programs that containers may run.
     pub native: Vec<Digest, NATIVE_PROGRAMS_MAX>,
     pub threat: ThreatMode,
@@ -120,6 +126,7 @@ pub struct Config {
     pub is_cloud: bool,
     /// Is the virtio console the port of a QEMU guest agent, instead of a shell?
     pub has_agent: bool,
+    pub mmio: Vec<MmioPlace, MMIO_SETTINGS_MAX>,
     /// The level of `optimize`.
     pub optimize: u8,
     pub foresight: ForesightSettings,
@@ -169,11 +176,13 @@ impl Config {
             syslog: None,
             otlp: None,
             compiler: None,
+            update_key: None,
             native: Vec::new(),
             threat: ThreatMode::Alert,
             name: None,
             is_cloud: false,
             has_agent: false,
+            mmio: Vec::new(),
             optimize: 1,
             foresight: ForesightSettings::USUAL,
             is_observed: true,
@@ -245,6 +254,7 @@ impl Config {
             "webhook" => self.webhook = Some(parse_url(value)?),
             "syslog" => self.syslog = Some(parse_syslog(value)?),
             "otlp" => self.otlp = Some(parse_url(value)?),
+            "update-key" => self.update_key = Some(parse_digest(value)?),
             "compiler" => self.compiler = Some(parse_digest(value)?),
             "native" => self.native = parse_digests(value)?,
             "optimize" => self.optimize = parse_level(value)?,
@@ -257,6 +267,7 @@ impl Config {
             "disk-key" => self.disk_key = Some(Secret::parse(value)?),
             "ssh-key" => self.add_ssh_key(value)?,
             "tpm-owner" => self.tpm_owner = Some(Secret::parse_foreign(value)?),
+            "virtio_mmio.device" => self.add_mmio(value)?,
             _ => return Err("unknown key"),
         }
         Ok(())
@@ -277,6 +288,15 @@ impl Config {
         added.map_err(|_| "at most 8 keys can be set; add others in the shell")
     }
 
+    fn add_mmio(&mut self, value: &str) -> Result<(), &'static str> {
+        let place = MmioPlace::parse(value)?;
+        if self.mmio.iter().any(|it| it.address == place.address) {
+            return Err("this address was named before");
+        }
+        let added = self.mmio.push(place);
+        added.map_err(|_| "at most 16 devices can be named")
+    }
+
     fn add_alert(&mut self, value: &str) -> Result<(), &'static str> {
         let added = self.alerts.push(Rule::parse(value)?.line());
         added.map_err(|_| "at most 8 alerts can be set; add others in the shell")
@@ -287,206 +307,6 @@ impl Default for Config {
     fn default() -> Self {
         Self::new()
     }
-}
-
-fn parse_switch(value: &str) -> Result<bool, &'static str> {
-    match value {
-        "1" => Ok(true),
-        "0" => Ok(false),
-        _ => Err("must be 0 or 1"),
-    }
-}
-
-fn parse_on(value: &str) -> Result<bool, &'static str> {
-    match value {
-        "on" => Ok(true),
-        "off" => Ok(false),
-        _ => Err("must be on or off"),
-    }
-}
-
-fn parse_digest(value: &str) -> Result<Digest, &'static str> {
-    let mut digest = Digest::default();
-    let bytes = parse_hex(value, &mut digest).map_or(0, |bytes| bytes.len());
-    match bytes == digest.len() {
-        true => Ok(digest),
-        false => Err("must be a SHA-256: 64 hexadecimal digits"),
-    }
-}
-
-fn parse_digests(value: &str) -> Result<Vec<Digest, NATIVE_PROGRAMS_MAX>, &'static str> {
-    let mut digests = Vec::new();
-    for digest in value.split(',') {
-        let added = digests.push(parse_digest(digest)?);
-        added.map_err(|_| "at most 24 programs can be named")?;
-    }
-    Ok(digests)
-}
-
-fn parse_level(value: &str) -> Result<u8, &'static str> {
-    let level = value.parse().ok().filter(|level| *level <= 3);
-    level.ok_or("must be 0, 1, 2 or 3")
-}
-
-fn parse_cloud(value: &str) -> Result<bool, &'static str> {
-    match value {
-        "nocloud" | "off" => Ok(value != "off"),
-        _ => Err("must be nocloud or off"),
-    }
-}
-
-fn parse_name(value: &str) -> Result<HostName, &'static str> {
-    let name = HostName::cut_from(value);
-    let is_part = |byte: u8| byte.is_ascii_alphanumeric() || b"-.".contains(&byte);
-    match !value.is_empty() && !name.is_cut() && value.bytes().all(is_part) {
-        true => Ok(name),
-        false => Err("must be at most 63 letters, digits, - and ."),
-    }
-}
-
-fn parse_store(value: &str) -> Result<bool, &'static str> {
-    match value {
-        "open" => Ok(true),
-        "token" => Ok(false),
-        _ => Err("must be open or token"),
-    }
-}
-
-fn parse_url(value: &str) -> Result<Text<URL_BYTES_MAX>, &'static str> {
-    let url = Text::cut_from(value);
-    let has_scheme = value.starts_with("http://") || value.starts_with("https://");
-    match has_scheme && !url.is_cut() {
-        true => Ok(url),
-        false => Err("must be a URL such as http://10.0.0.3:9093/alerts"),
-    }
-}
-
-/// Only the levels are checked; whoever sends to it reads the rest.
-fn parse_syslog(value: &str) -> Result<Text<SYSLOG_BYTES_MAX>, &'static str> {
-    let target = Text::cut_from(value);
-    if let Some((_, levels)) = value.split_once(',') {
-        Levels::parse(levels)?;
-    }
-    match target.is_cut() {
-        true => Err("is too long"),
-        false => Ok(target),
-    }
-}
-
-fn parse_on_panic(value: &str) -> Result<OnPanic, &'static str> {
-    match value {
-        "reboot" => Ok(OnPanic::Reboot),
-        "halt" => Ok(OnPanic::Halt),
-        _ => Err("must be reboot or halt"),
-    }
-}
-
-fn parse_keymap(value: &str) -> Result<Keymap, &'static str> {
-    match value {
-        "us" => Ok(Keymap::Us),
-        "de" => Ok(Keymap::De),
-        "fr" => Ok(Keymap::Fr),
-        _ => Err("must be us, de or fr"),
-    }
-}
-
-fn parse_shell(value: &str) -> Result<ShellMode, &'static str> {
-    match value {
-        "interactive" => Ok(ShellMode::Interactive),
-        "framed" => Ok(ShellMode::Framed),
-        "framed-json" => Ok(ShellMode::FramedJson),
-        _ => Err("must be interactive, framed or framed-json"),
-    }
-}
-
-fn parse_address_source(value: &str) -> Result<AddressSource, &'static str> {
-    match value {
-        "dhcp" => Ok(AddressSource::Dhcp),
-        "off" => Ok(AddressSource::Off),
-        _ => parse_fixed(value),
-    }
-}
-
-fn parse_fixed(value: &str) -> Result<AddressSource, &'static str> {
-    let reason = "must be dhcp, off or an address such as 10.0.0.2/24";
-    let (address, prefix) = value.split_once('/').ok_or(reason)?;
-    let address = address.parse().map_err(|_| reason)?;
-    let prefix = prefix.parse().map_err(|_| reason)?;
-    match is_station(address) && (1..=32).contains(&prefix) {
-        true => Ok(AddressSource::Fixed { address, prefix }),
-        false => Err("not a host address"),
-    }
-}
-
-fn parse_gateway(value: &str) -> Result<Option<Ipv4Addr>, &'static str> {
-    match value.parse() {
-        Ok(address) if is_station(address) => Ok(Some(address)),
-        Err(_) if value == "off" => Ok(None),
-        _ => Err("must be off or a router's address such as 10.0.0.1"),
-    }
-}
-
-fn parse_name_servers(value: &str) -> Result<Vec<IpAddr, LEASE_ADDRESSES_MAX>, &'static str> {
-    let reason = "must be off or up to 4 addresses, separated by commas";
-    let mut servers = Vec::new();
-    if value == "off" {
-        return Ok(servers);
-    }
-    for word in value.split(',') {
-        let address = word.parse().map_err(|_| reason)?;
-        let is_possible = match address {
-            IpAddr::V4(address) => is_station(address),
-            IpAddr::V6(address) => !address.is_multicast() && !address.is_unspecified(),
-        };
-        if !is_possible || servers.push(address).is_err() {
-            return Err(reason);
-        }
-    }
-    Ok(servers)
-}
-
-fn parse_hosts(value: &str) -> Result<HostNames, &'static str> {
-    let reason = "the value is off or up to 4 host names without ports, separated by commas";
-    let mut hosts = HostNames::new();
-    if value == "off" {
-        return Ok(hosts);
-    }
-    for name in value.split(',') {
-        let is_name = name.len() <= DNS_NAME_MAX
-            && name.starts_with(|first: char| first.is_ascii_alphanumeric())
-            && name
-                .bytes()
-                .all(|byte| byte.is_ascii_alphanumeric() || b"-.".contains(&byte));
-        let is_possible = is_name || name.parse::<IpAddr>().is_ok();
-        if !is_possible || hosts.push(Text::cut_from(name)).is_err() {
-            return Err(reason);
-        }
-    }
-    Ok(hosts)
-}
-
-fn parse_server_name(value: &str) -> Result<Option<Text<DNS_NAME_MAX>>, &'static str> {
-    let names = parse_hosts(value).ok().filter(|it| it.len() <= 1);
-    Ok(names
-        .ok_or("must be off or the name in the server's certificate")?
-        .first()
-        .cloned())
-}
-
-fn parse_time_servers(value: &str) -> Result<TimeServers, &'static str> {
-    let mut servers = Vec::new();
-    if value == "off" {
-        return Ok(Some(servers));
-    }
-    let is_part = |byte: u8| byte.is_ascii_alphanumeric() || b".-:".contains(&byte);
-    for word in value.split(',') {
-        let name = Text::cut_from(word);
-        let is_name = !word.is_empty() && !name.is_cut() && word.bytes().all(is_part);
-        if !is_name || servers.push(name).is_err() {
-            return Err("must be off or up to 4 names or addresses, separated by commas");
-        }
-    }
-    Ok(Some(servers))
 }
 
 /// Could a station have this address, and be asked from another one?

@@ -65,6 +65,17 @@ pub struct EndedJob {
     pub result: Option<JobResult>,
 }
 
+/// Work that has a core to itself; each call is one round.
+pub type Poll = Box<dyn FnMut() -> Polled + Send>;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Polled {
+    GoesOn,
+    /// The control loop is to run a tick.
+    NeedsLoop,
+    Ended,
+}
+
 /// Every so many jobs, the oldest one is next, so that nobody waits for ever.
 const OLDEST_EVERY: u8 = 8;
 

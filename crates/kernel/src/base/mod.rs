@@ -4,6 +4,7 @@
 pub mod measurement;
 #[macro_use]
 pub mod metric;
+pub mod mmio_place;
 
 pub mod alert_rule;
 pub mod asker;
@@ -40,6 +41,7 @@ pub mod membership;
 pub mod memory_settings;
 pub mod names;
 pub mod network_port;
+pub mod numa;
 pub mod panel;
 pub mod prng;
 pub mod profiler;

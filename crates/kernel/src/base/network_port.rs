@@ -1,7 +1,9 @@
 //! The network interface of a machine: frames in both directions.
 
 use crate::base::buffer::Buffer;
+use crate::base::sync::IrqLock;
 use crate::limits::NETWORK_RECEIVE_FRAMES_MAX;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::ops::Range;
 
@@ -62,7 +64,20 @@ pub trait NetworkPort {
     }
 
     fn visit_offloads(&self, _visit: &mut dyn FnMut(&OffloadView)) {}
+
+    /// Pairs of queues that it has besides its own.
+    fn further_pairs(&self) -> usize {
+        0
+    }
+
+    /// Spreads the flows that arrive over up to so many further pairs of queues, and returns them.
+    fn spread(&mut self, _pairs: usize) -> Vec<QueuePair> {
+        Vec::new()
+    }
 }
+
+/// A pair of queues that another core polls. It sends only borrowed frames.
+pub type QueuePair = Arc<IrqLock<dyn NetworkPort + Send>>;
 
 /// Work that a device may do for the kernel.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

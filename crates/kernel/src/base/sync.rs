@@ -7,7 +7,7 @@ use super::contention;
 use core::panic::Location;
 
 /// A spin lock that is held with interrupts off.
-pub struct IrqLock<T> {
+pub struct IrqLock<T: ?Sized> {
     inner: spin::Mutex<T>,
 }
 
@@ -17,7 +17,9 @@ impl<T> IrqLock<T> {
             inner: spin::Mutex::new(value),
         }
     }
+}
 
+impl<T: ?Sized> IrqLock<T> {
     /// Runs `body` with the value, with interrupts off.
     #[track_caller]
     pub fn with<R>(&self, body: impl FnOnce(&mut T) -> R) -> R {

@@ -3,6 +3,7 @@
 use super::control;
 use super::notes::{LOG, Missing, note};
 use crate::arch::{apic, interrupts, io_apic};
+use crate::base::config::Config;
 use crate::base::fixed::Vec;
 use crate::base::log::Level;
 use crate::base::time::Instant;
@@ -11,7 +12,7 @@ use crate::drivers::devices::Setup;
 use crate::drivers::devices::kinds::{KINDS, KINDS_WITH_AGENT};
 use crate::drivers::devices::platform::{Platform, Signal, Signals};
 use crate::drivers::pci::assign::Windows;
-use crate::drivers::pci::config::{BUS_BYTES, ConfigSpace, Ecam, SharedRegisters};
+use crate::drivers::pci::config::{BUS_BYTES, ConfigSpace, Ecam, NoBus, SharedRegisters};
 use crate::drivers::pci::legacy::LegacyPorts;
 use crate::drivers::pci::messages::Message;
 use crate::limits::DEVICE_LINES_MAX;
@@ -28,8 +29,9 @@ static SLOTS: AtomicU64 = AtomicU64::new(0);
 static LINES: AtomicU64 = AtomicU64::new(0);
 
 /// Prepares to find all devices, which the control loop does once the shell has greeted.
-pub fn start(acpi: &Acpi, has_agent: bool, missing: &mut Missing) -> Option<Setup> {
-    let Some((config, access)) = find_config(acpi) else {
+pub fn start(acpi: &Acpi, settings: &Config, missing: &mut Missing) -> Option<Setup> {
+    let without = || (!settings.mmio.is_empty()).then(|| (Box::new(NoBus) as _, "none"));
+    let Some((config, access)) = find_config(acpi).or_else(without) else {
         note(missing, "pci", "no PCI bus found");
         return None;
     };
@@ -41,7 +43,12 @@ pub fn start(acpi: &Acpi, has_agent: bool, missing: &mut Missing) -> Option<Setu
             lines: Vec::new(),
         }),
         windows: Windows::new(),
-        kinds: if has_agent { KINDS_WITH_AGENT } else { KINDS },
+        kinds: if settings.has_agent {
+            KINDS_WITH_AGENT
+        } else {
+            KINDS
+        },
+        mapped: settings.mmio.iter().copied().collect(),
     })
 }
 
@@ -163,6 +170,29 @@ impl Platform for Metal {
         if let Some(line) = self.lines.get(usize::from(line)) {
             io_apic::set_masked(line.input, false);
         }
+    }
+
+    fn connect_edge(
+        &mut self,
+        source: &'static str,
+        input: u32,
+        signal: Signal,
+    ) -> Option<Message> {
+        const RISING: io_apic::Signal = io_apic::Signal {
+            is_active_low: false,
+            is_level: false,
+        };
+        let message = self.allocate_message(source, signal)?;
+        if !io_apic::route(input, message.vector, apic::id(), RISING) {
+            self.release_message(message);
+            return None;
+        }
+        Some(message)
+    }
+
+    fn release_edge(&mut self, input: u32, message: Message) {
+        io_apic::set_masked(input, true);
+        self.release_message(message);
     }
 
     fn take_signals(&mut self) -> Signals {

@@ -14,7 +14,7 @@ use crate::base::entropy::EntropySources;
 use crate::base::entropy_pool::EntropyPool;
 use crate::base::fixed::{Full, Vec};
 use crate::base::input::{InputClass, InputEvent};
-use crate::base::job::{EndedJob, Job};
+use crate::base::job::{EndedJob, Job, Poll};
 use crate::base::log::Log;
 use crate::base::machine::{
     BootView, DebugAction, PowerAction, SelfTest, SelfTestError, SelfTestView,
@@ -322,6 +322,10 @@ impl Machine for Metal {
 
     fn take_ended_job(&mut self) -> Option<EndedJob> {
         sched::jobs::take_ended()
+    }
+
+    fn start_poller(&mut self, rank: usize, poll: Poll) -> Result<(), &'static str> {
+        sched::pollers::start(rank, poll)
     }
 
     fn runs_guests(&self) -> bool {

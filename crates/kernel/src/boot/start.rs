@@ -139,6 +139,8 @@ extern "C" fn on_own_stack(_: usize) -> ! {
         panic!("cannot create the first idle thread: {error}");
     }
     cores::start_others(&acpi, &mut found.missing);
+    let apic_ids = core_local::online().map(|(core, it)| (core, it.apic_id.load(Relaxed)));
+    memory::set_topology(&acpi.topology, apic_ids);
     step("cores");
     power::set(&acpi);
     super::power_button::start(&acpi, &mut found.missing);
@@ -150,7 +152,7 @@ extern "C" fn on_own_stack(_: usize) -> ! {
         &mut found.missing,
     );
     step("screen and keyboard");
-    let devices = devices::start(&acpi, found.config.has_agent, &mut found.missing);
+    let devices = devices::start(&acpi, &found.config, &mut found.missing);
     step("devices");
     let tpm = tpm::start(&acpi, &found.config, &mut found.missing);
     let boot = BootView {

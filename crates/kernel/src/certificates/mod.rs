@@ -238,6 +238,10 @@ impl Subsystem for Certificates {
         }
     }
 
+    fn is_at_rest(&self, _: &Around) -> bool {
+        matches!(self.stage, Stage::Idle)
+    }
+
     fn visit_measurements(&self, _: &Around, visit: &mut Visit<'_>) {
         for (file, certificate) in self.bundle.iter().flat_map(|it| &it.files) {
             let expiry = (

@@ -244,6 +244,9 @@ impl Subsystem for Cluster {
             }
         });
         member.bulk.receive(now, &mut member.transport);
+        if member.bulk.has_offers() {
+            around.wake_all();
+        }
         member.echoes.receive(now, &mut member.transport);
         member.traces.receive(&mut member.transport, &around.spans);
     }
@@ -312,6 +315,10 @@ impl Subsystem for Cluster {
             member.traces.next_deadline(),
         ];
         deadlines.into_iter().flatten().min()
+    }
+
+    fn is_at_rest(&self, _: &Around) -> bool {
+        self.member.is_none() && self.guest.is_none()
     }
 
     fn visit_usages(&self, _: &Around, visit: &mut dyn FnMut(&Usage)) {

@@ -195,4 +195,8 @@ impl Subsystem for Overlays {
     fn next_deadline(&self, _: &Around) -> Option<Instant> {
         self.announce_at
     }
+
+    fn is_at_rest(&self, _: &Around) -> bool {
+        self.announce_at.is_none()
+    }
 }

@@ -1,6 +1,7 @@
-//! Intel's gigabit cards 82574 (e1000e), 82540 and 82545 (e1000).
+//! Intel's gigabit cards: the families e1000, e1000e and igb.
 //!
-//! Sections are those of the 82574's datasheet, revision 3.4.
+//! Sections are those of the 82574's datasheet, revision 3.4. An igb has the same registers, but
+//! the advanced descriptors of the 82576's datasheet, 7.1.5 and 7.2.2.
 
 use super::controller::card::{PIECE_BYTES, RECEIVE_ENTRIES, Rings, SEND_ENTRIES, TcpOffload};
 use super::controller::{ControllerKind, Host, Result};
@@ -12,8 +13,16 @@ pub const KIND: ControllerKind = ControllerKind {
     drives: |it| it.vendor == 0x8086 && matches!(it.device, 0x10d3 | 0x100e | 0x100f),
     bars: &[0],
     uses_message_table: false,
-    run: |host| Box::pin(run(host)),
+    run: |host| Box::pin(run(host, false)),
     halt,
+};
+
+/// 82576, I350, I210 and I211, for copper.
+pub const IGB: ControllerKind = ControllerKind {
+    name: "igb",
+    drives: |it| it.vendor == 0x8086 && matches!(it.device, 0x10c9 | 0x1521 | 0x1533 | 0x1539),
+    run: |host| Box::pin(run(host, true)),
+    ..KIND
 };
 
 const CONTROL: usize = 0x0000;
@@ -45,6 +54,13 @@ const SEND_RING: usize = 0x3800;
 const RING_BYTES: usize = 0x08;
 const RING_HEAD: usize = 0x10;
 const RING_TAIL: usize = 0x18;
+/// Of an igb: advanced descriptors with one buffer of 2 KiB, and both queues switched on.
+const IGB_QUEUES: [(usize, u32); 3] = [
+    (0x280c, 1 << 25 | 2),
+    (0x2828, QUEUE_ON),
+    (0x3828, QUEUE_ON),
+];
+const QUEUE_ON: u32 = 1 << 25;
 const RECEIVE_CHECKSUMS: usize = 0x5000;
 const ADDRESS: usize = 0x5400;
 
@@ -57,8 +73,11 @@ const DATA: u32 = 1 << 20 | 1 << 25 | EXTENDED;
 const LAST: u32 = 1 << 24 | 1 << 27;
 const SEGMENT: u32 = 1 << 26;
 const EXTENDED: u32 = 1 << 29;
+const ADVANCED_DATA: u32 = DATA | 1 << 21;
+const ADVANCED_SEGMENT: u32 = 1 << 31;
 
 struct Descriptors {
+    is_advanced: bool,
     receive: SharedMemory,
     send: SharedMemory,
     /// The offloads that the card remembers.
@@ -73,7 +92,7 @@ fn halt(host: &Host) {
     host.write(SEND_CONTROL, 0);
 }
 
-async fn run(host: &Host) -> Result {
+async fn run(host: &Host, is_advanced: bool) -> Result {
     halt(host);
     host.pause(10).await;
     host.write(CONTROL, host.read(CONTROL) | RESET);
@@ -93,22 +112,28 @@ async fn run(host: &Host) -> Result {
     let descriptors = Descriptors {
         receive: ring(RECEIVE_RING, RECEIVE_ENTRIES)?,
         send: ring(SEND_RING, SEND_ENTRIES)?,
+        is_advanced,
         context: None,
         continued_at: None,
     };
-    for (register, value) in [
+    let own = match is_advanced {
+        true => &IGB_QUEUES[..],
+        false => &[SEND_GAPS, SEND_WRITE_BACK, (THROTTLE, 0)],
+    };
+    let common = [
         (CONTROL, host.read(CONTROL) & !OVERRIDES | SET_LINK_UP),
         // With this offload QEMU passes on unfinished checksums, which must not be forwarded.
         (RECEIVE_CHECKSUMS, 0),
         (RECEIVE_CONTROL, RECEIVE_ALL),
-        SEND_GAPS,
-        SEND_WRITE_BACK,
         (SEND_CONTROL, SEND_PADDED),
-        (THROTTLE, 0),
         (UNMASK, WANTED_CAUSES),
-    ] {
-        host.write(register, value);
+    ];
+    for (register, value) in own.iter().chain(&common) {
+        host.write(*register, *value);
     }
+    // A queue ignores its tail until it is on.
+    let is_on = || !is_advanced || host.read(IGB_QUEUES[1].0) & QUEUE_ON != 0;
+    host.wait_for("receive queue", 100, is_on).await?;
     if host.read(STATUS) & LINK_UP == 0 {
         host.write(PHY, PHY_NEGOTIATE);
     }
@@ -136,6 +161,11 @@ impl Descriptors {
 
     /// 7.2.10.
     fn write_context(&self, at: &mut usize, it: TcpOffload, bytes: usize) {
+        if self.is_advanced {
+            let kind = EXTENDED | 2 << 20 | 1 << 11 | u32::from(!it.is_ipv6) << 10;
+            let sizes = (it.payload - it.tcp) << 8 | it.segment_bytes << 16;
+            return self.write(at, (it.ip << 9 | (it.tcp - it.ip)).into(), kind, sizes);
+        }
         let ip_end = if it.is_ipv6 { 0 } else { it.tcp - 1 };
         let ip = it.ip | (it.ip + 10) << 8 | ip_end << 16;
         let places = u64::from(it.tcp | (it.tcp + 16) << 8) << 32 | u64::from(ip);
@@ -163,16 +193,21 @@ impl Rings for Descriptors {
 
     fn received(&mut self, at: usize) -> Result<Option<usize>> {
         let place = at % RECEIVE_ENTRIES * DESCRIPTOR_BYTES;
-        let status = self.receive.acquire_u16(place + 12);
+        let (status_at, length_at) = if self.is_advanced { (8, 12) } else { (12, 8) };
+        let status = self.receive.acquire_u16(place + status_at);
         if status & DONE == 0 {
             return Ok(None);
         }
         if status & END_OF_FRAME == 0 {
             self.continued_at = Some(at + 1);
         }
-        let is_whole = status & FRAME_ERRORS == 0 && self.continued_at < Some(at);
+        let errors = match self.is_advanced {
+            true => self.receive.read_u16(place + 10) >> 15,
+            false => status & FRAME_ERRORS,
+        };
+        let is_whole = errors == 0 && self.continued_at < Some(at);
         Ok(Some(if is_whole {
-            self.receive.read_u16(place + 8).into()
+            self.receive.read_u16(place + length_at).into()
         } else {
             0
         }))
@@ -184,16 +219,23 @@ impl Rings for Descriptors {
         (address, bytes): (u64, usize),
         tcp: Option<TcpOffload>,
     ) -> usize {
-        let (mut command, mut options) = (DATA, 0);
+        let (mut command, segment) = match self.is_advanced {
+            true => (ADVANCED_DATA, ADVANCED_SEGMENT),
+            false => (DATA, SEGMENT),
+        };
+        let (mut options, mut payload) = (0, bytes as u32);
         if let Some(tcp) = tcp {
             let is_cut = tcp.segment_bytes > 0;
             if self.context.replace(tcp) != Some(tcp) || is_cut {
                 self.write_context(&mut at, tcp, bytes);
             }
-            command |= if is_cut { SEGMENT } else { 0 };
+            if is_cut {
+                (command, payload) = (command | segment, payload - tcp.payload);
+            }
             // The checksums of TCP and of IPv4.
             options = 1 << 9 | u32::from(is_cut && !tcp.is_ipv6) << 8;
         }
+        options |= if self.is_advanced { payload << 14 } else { 0 };
         for start in (0..bytes).step_by(PIECE_BYTES) {
             let size = match bytes - start {
                 left @ ..=PIECE_BYTES => left as u32 | LAST,

@@ -10,6 +10,7 @@ pub mod input_queue;
 pub mod nvme;
 pub mod pci;
 pub mod ps2;
+pub mod realtek;
 pub mod rtc;
 pub mod screen;
 pub mod scsi;

@@ -12,7 +12,7 @@ pub mod recover;
 use self::health::Health;
 use self::health::inject::Injection;
 use self::predict::Predictor;
-use self::predict::resources::{CONNECTIONS, MEMORY, Totals};
+use self::predict::resources::{CONNECTIONS, CONTAINER_CPU, MEMORY, Totals};
 use self::recover::Recovery;
 use crate::base::foresight_settings::Reserve;
 use crate::base::log::Level;
@@ -110,14 +110,16 @@ impl Foresight {
         self.recover(around);
     }
 
-    /// Bytes of memory and TCP connections that are kept free.
-    fn reserves(&self) -> [u64; 2] {
-        [MEMORY, CONNECTIONS].map(|it| self.predictor.growth(it) * self.reserve.percent() / 100)
+    /// Bytes of memory, TCP connections, and percent of a core that are kept free.
+    fn reserves(&self) -> [u64; 3] {
+        [MEMORY, CONNECTIONS, CONTAINER_CPU]
+            .map(|it| self.predictor.growth(it) * self.reserve.percent() / 100)
     }
 
     fn keep_reserves(&self, around: &mut Around) {
-        let [bytes, connections] = self.reserves();
-        around.get_mut::<Containers>().restraint.reserve_bytes = bytes;
+        let [bytes, connections, cpu_percent] = self.reserves();
+        let restraint = &mut around.get_mut::<Containers>().restraint;
+        (restraint.reserve_bytes, restraint.reserve_cpu_percent) = (bytes, cpu_percent);
         let table = around.get::<Network>().tcp().view().connections;
         let free = table.capacity.saturating_sub(table.used.unwrap_or(0));
         let gateway = around.get_mut::<Gateway>();
@@ -144,6 +146,10 @@ impl Subsystem for Foresight {
             Some(action) if action.has_come() => Some(Instant::ZERO),
             _ => Some(self.due).filter(|due| *due != Instant::FAR_FUTURE),
         }
+    }
+
+    fn is_at_rest(&self, _: &Around) -> bool {
+        self.action.is_none()
     }
 
     fn visit_usages(&self, _: &Around, visit: &mut dyn FnMut(&Usage)) {

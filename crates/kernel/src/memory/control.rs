@@ -3,6 +3,8 @@
 use super::allocators::slab::Pool;
 use super::heap_samples::Frames;
 use super::sweep::{Aim, Swept};
+use crate::base::numa::Topology;
+use crate::limits::{CORES_MAX, NUMA_RANGES_MAX};
 
 /// Functions that return an `Option` need their mode of `heap-debug`.
 pub struct Control {
@@ -13,6 +15,7 @@ pub struct Control {
     pub sweep: fn(Aim, u64) -> Swept,
     pub set_compressing: fn(bool),
     pub fragmentation: fn() -> Fragmentation,
+    pub numa: fn() -> Option<NumaView>,
     pub visit_pools: fn(&mut dyn FnMut(PoolView)),
     pub visit_sites: fn(&mut VisitSite<'_>) -> Option<()>,
     pub mark: fn() -> Option<()>,
@@ -37,6 +40,7 @@ pub const fn control() -> Result<&'static Control, &'static str> {
         sweep: paging::sweep,
         set_compressing: paging::set_compressing,
         fragmentation: || owner::with(|it| it.frames.fragmentation()).unwrap_or_default(),
+        numa: || owner::with(|it| it.frames.numa()),
         visit_pools: |visit| heap::pools().chain(compression::pools()).for_each(visit),
         visit_sites: |visit| heap::check::visit_sites(visit),
         mark: heap::check::mark,
@@ -52,6 +56,15 @@ pub struct Fragmentation {
     /// Outside of free blocks of 2 MiB.
     pub scattered_bytes: u64,
     pub largest_block_bytes: u64,
+}
+
+pub struct NumaView {
+    pub topology: Topology,
+    /// Of each core, and of each range of the topology.
+    pub nodes: [Option<u32>; CORES_MAX],
+    pub unused_bytes: [u64; NUMA_RANGES_MAX],
+    pub local_pages: u64,
+    pub remote_pages: u64,
 }
 
 pub struct PoolView {

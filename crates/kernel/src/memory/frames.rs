@@ -1,13 +1,15 @@
 //! The frame allocator: 4 KiB frames by buddy, with usage by purpose.
 //!
 //! Frames whose contents can move are taken from the top, all others from the bottom, so that compaction can join
-//! what is free.
+//! what is free. With NUMA, the top is that of the node of the core that asks, while it has a free frame.
 //!
 //! Invariant: the buddy has the free and the reserved frames, and none outside of usable memory.
 
 use super::MemoryError;
 use super::allocators::buddy::Buddy;
-use super::control::Fragmentation;
+use super::control::{Fragmentation, NumaView};
+use crate::base::numa::Topology;
+use crate::limits::CORES_MAX;
 
 pub const FRAME_BYTES: u64 = 4096;
 
@@ -39,6 +41,12 @@ pub struct Frames {
     /// Others leave it so many free ones even beyond its share.
     heap_margin: u64,
     refused: u64,
+    topology: Topology,
+    /// By the index of the core.
+    nodes: [Option<u32>; CORES_MAX],
+    /// Movable frames that came from the node of their core, and from another.
+    local: u64,
+    remote: u64,
 }
 
 impl Frames {
@@ -57,7 +65,20 @@ impl Frames {
             heap_share: 0,
             heap_margin: 0,
             refused: 0,
+            topology: Topology::default(),
+            nodes: [None; CORES_MAX],
+            local: 0,
+            remote: 0,
         }
+    }
+
+    pub fn set_topology(
+        &mut self,
+        topology: Topology,
+        apic_ids: impl Iterator<Item = (usize, u32)>,
+    ) {
+        apic_ids.for_each(|(core, id)| self.nodes[core] = topology.node_of_core(id));
+        self.topology = topology;
     }
 
     pub const fn keep_for_heap(&mut self, share_bytes: u64, margin_bytes: u64) {
@@ -133,19 +154,38 @@ impl Frames {
         self.take(first, count, purpose)
     }
 
-    pub fn allocate_movable(&mut self) -> Result<u64, MemoryError> {
-        self.take(self.buddy.highest(), 1, Purpose::Programs)
+    pub fn allocate_movable(&mut self, core: usize) -> Result<u64, MemoryError> {
+        let first = self.near(core).map(|it| (it / FRAME_BYTES) as usize);
+        self.take(first, 1, Purpose::Programs)
     }
 
-    pub fn highest_free(&self) -> Option<u64> {
-        self.buddy.highest().map(|frame| frame as u64 * FRAME_BYTES)
+    /// The highest free frame of a node, or of all.
+    pub fn highest_free(&self, node: Option<u32>) -> Option<u64> {
+        let within = |range: core::ops::Range<u64>| {
+            let frame = self
+                .buddy
+                .highest_before((range.end / FRAME_BYTES) as usize)?;
+            Some(frame as u64 * FRAME_BYTES).filter(|it| *it >= range.start)
+        };
+        match node {
+            Some(node) => self.topology.ranges_of(node).filter_map(within).max(),
+            None => within(0..u64::MAX),
+        }
     }
 
-    /// A better place for a movable frame. The caller frees one of the two, so any free frame will do.
+    /// The best free frame for a page that this core uses.
+    fn near(&mut self, core: usize) -> Option<u64> {
+        let Some(node) = self.nodes[core] else {
+            return self.highest_free(None);
+        };
+        let local = self.highest_free(Some(node)).inspect(|_| self.local += 1);
+        local.or_else(|| self.highest_free(None).inspect(|_| self.remote += 1))
+    }
+
+    /// A better place for a movable frame, on the same node. The caller frees one of the two, so any free frame will do.
     pub fn allocate_above(&mut self, address: u64) -> Option<u64> {
-        let frame = self
-            .highest_free()
-            .filter(|it| *it >= address && self.free > 0)?;
+        let highest = self.highest_free(self.topology.node_of_address(address));
+        let frame = highest.filter(|it| *it >= address && self.free > 0)?;
         self.take_range(frame, frame + FRAME_BYTES, Purpose::Programs);
         Some(frame)
     }
@@ -171,9 +211,11 @@ impl Frames {
         self.taken[Purpose::Programs as usize] -= count;
     }
 
-    pub fn allocate_reserved(&mut self) -> Option<u64> {
+    pub fn allocate_reserved(&mut self, core: usize) -> Option<u64> {
         self.unreserve(1);
-        self.allocate_above(0)
+        let frame = self.near(core)?;
+        self.take_range(frame, frame + FRAME_BYTES, Purpose::Programs);
+        Some(frame)
     }
 
     /// Frees a frame, but keeps its reservation.
@@ -207,6 +249,25 @@ impl Frames {
             scattered_bytes: (unused - joined as u64) * FRAME_BYTES,
             largest_block_bytes: self.buddy.largest() as u64 * FRAME_BYTES,
         }
+    }
+
+    pub fn numa(&self) -> NumaView {
+        let mut view = NumaView {
+            topology: self.topology.clone(),
+            nodes: self.nodes,
+            local_pages: self.local,
+            remote_pages: self.remote,
+            unused_bytes: Default::default(),
+        };
+        for (unused, (range, _)) in view
+            .unused_bytes
+            .iter_mut()
+            .zip(self.topology.ranges.iter())
+        {
+            let frames = (range.start / FRAME_BYTES) as usize..(range.end / FRAME_BYTES) as usize;
+            *unused = self.buddy.free_among(frames) as u64 * FRAME_BYTES;
+        }
+        view
     }
 
     pub const fn taken_bytes(&self, purpose: Purpose) -> u64 {
@@ -260,7 +321,7 @@ mod tests {
         frames.allocate_run(70, 0, Purpose::Heap).unwrap();
         assert_eq!(
             (0..)
-                .take_while(|_| frames.allocate_movable().is_ok())
+                .take_while(|_| frames.allocate_movable(0).is_ok())
                 .count(),
             15
         );
@@ -270,7 +331,25 @@ mod tests {
                 .count(),
             5
         );
-        assert!((0..10).all(|_| frames.allocate_reserved().is_some()));
+        assert!((0..10).all(|_| frames.allocate_reserved(0).is_some()));
+    }
+
+    #[test]
+    fn a_page_comes_from_the_node_of_its_core_while_that_has_one_and_stays_there() {
+        let (mut frames, half) = (frames(256), 128 * FRAME_BYTES);
+        let mut topology = Topology::default();
+        for (node, range) in [(5, 0..half), (6, half..2 * half)] {
+            topology.ranges.push((range, node)).unwrap();
+            topology.cores.push((node + 10, node)).unwrap();
+        }
+        frames.set_topology(topology, [(0, 15), (1, 16)].into_iter());
+        assert_eq!(frames.allocate_movable(1), Ok(2 * half - FRAME_BYTES));
+        assert!((0..128).all(|_| frames.allocate_movable(0).unwrap() < half));
+        assert_eq!(frames.allocate_above(0), None);
+        assert!(frames.allocate_movable(0).unwrap() >= half);
+        let view = frames.numa();
+        assert_eq!((view.local_pages, view.remote_pages), (129, 1));
+        assert_eq!(view.unused_bytes[..2], [0, 126 * FRAME_BYTES]);
     }
 
     #[test]

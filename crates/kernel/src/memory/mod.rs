@@ -59,7 +59,7 @@ pub use explain::{AddressKind, explain};
 #[cfg(target_os = "none")]
 pub use owner::{
     DeviceByte, StartPage, allocate_stack, free_bytes, map_device, map_framebuffer, rename_stack,
-    root,
+    root, set_topology,
 };
 #[cfg(target_os = "none")]
 pub use registers::DeviceRegisters;

@@ -8,6 +8,7 @@ use super::stacks::{Slots, Stack};
 use super::{MemoryError, Range, physical};
 use crate::base::fixed::Vec;
 use crate::base::late::Late;
+use crate::base::numa::Topology;
 use crate::base::sync::IrqLock;
 use crate::limits::MEMORY_RANGES_MAX;
 use core::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -132,6 +133,11 @@ pub(super) fn is_memory(physical: u64, bytes: u64) -> bool {
         ranges.any(|range| range.start < end && physical < range.end)
     })
     .unwrap_or(false)
+}
+
+/// From now on, pages of programs come from the node of the core that asks for them.
+pub fn set_topology(topology: &Topology, apic_ids: impl Iterator<Item = (usize, u32)>) {
+    with(|memory| memory.frames.set_topology(topology.clone(), apic_ids));
 }
 
 /// Free memory.

@@ -56,7 +56,10 @@ pub fn is_compressing() -> bool {
 pub(super) fn map_movable(address: u64) -> Result<(), MemoryError> {
     let taken = with(|memory| {
         let entry = memory.space.prepare(&mut memory.frames, address)?;
-        Ok((entry, memory.frames.allocate_movable()?))
+        Ok((
+            entry,
+            memory.frames.allocate_movable(super::cores::index())?,
+        ))
     });
     let (entry, frame) = taken.unwrap_or(Err(MemoryError::NoUsableMemory))?;
     physical::zero(frame, PAGE_BYTES);
@@ -82,7 +85,7 @@ pub(super) fn sweep(aim: Aim, from: u64) -> Swept {
     // Tells this batch from a later one that takes the same page and frame; it uses the bits around the frame.
     let number = BATCHES.fetch_add(1, SeqCst);
     let ticket = (number & 0x3ff) << 2 | number >> 10 << 52;
-    let highest = with(|memory| memory.frames.highest_free())
+    let highest = with(|memory| memory.frames.highest_free(None))
         .flatten()
         .unwrap_or(0);
     let mut pages = PROGRAMS_BASE + from..STACKS_BASE;
@@ -222,7 +225,7 @@ pub extern "C" fn page_in(address: u64, is_write: bool) {
 
 /// Without room, the program has lost its memory; the floor lets it finish the call that it is in.
 fn frame_for(address: u64, is_write: bool) -> Option<u64> {
-    let take = || with(|memory| memory.frames.allocate_movable().ok())?;
+    let take = || with(|memory| memory.frames.allocate_movable(super::cores::index()).ok())?;
     while !programs::is_lost(address) {
         if !maybe_make_room(FAULT_FLOOR_BYTES) {
             programs::lose(address);

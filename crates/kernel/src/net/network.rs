@@ -109,8 +109,8 @@ impl Network {
         let is_received = self.receive_switched(now, ports, handlers);
         let mut is_empty = [is_received; NETWORK_PORTS_MAX];
         let mut inlet = self.inlet(now, ports, handlers);
-        for _ in 0..FRAMES_A_TICK_MAX {
-            if !is_empty.contains(&false) {
+        for frames in 0..FRAMES_A_TICK_MAX {
+            if !is_empty.contains(&false) || inlet.out.stack.udp.needs_reading(frames) {
                 break;
             }
             for (index, is_empty) in is_empty.iter_mut().enumerate() {
@@ -282,7 +282,10 @@ impl Network {
         self.stack.conflicts.take_news()
     }
 
-    pub const fn firewall_mut(&mut self) -> &mut super::firewall::Firewall {
+    pub fn firewall_mut(&mut self) -> &mut super::firewall::Firewall {
+        if let Some(fabric) = &mut self.fabric {
+            fabric.recall_verdicts();
+        }
         &mut self.stack.firewall
     }
 

@@ -75,6 +75,12 @@ impl Network {
         }
     }
 
+    /// The same, and its clients are reset.
+    pub fn abort_service(&mut self, services: &mut ServicePorts, port: u16) {
+        self.close_service(services, port);
+        self.tcp.kill_clients_of(port);
+    }
+
     /// Listens for datagrams at a port of the kernel's, and lets the outside in.
     pub fn open_datagrams(&mut self, port: u16) -> Result<UdpSocket, UdpError> {
         let stack = &mut self.stack;

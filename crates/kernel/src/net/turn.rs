@@ -77,6 +77,13 @@ impl Subsystem for Network {
     fn step(&mut self, around: &mut Around) {
         let now = around.now();
         self.tls.spare_bytes = around.spare_bytes();
+        // Above TCP, a client can be accepted after any step of its handshake.
+        if self.tcp.take_newcomer()
+            || self.tls.next_deadline().is_some()
+            || self.quic.http3.quic.next_deadline().is_some()
+        {
+            around.wake_all();
+        }
         Network::step(self, now, &mut around.machine, &mut around.handlers);
         self.step_quic(around);
         self.step_mdns(around);

@@ -140,6 +140,13 @@ impl Udp {
         }
     }
 
+    /// Should a tick that has read so many frames leave the others in the card, lest a queue overflow?
+    ///
+    /// It may always read a whole queue, so a socket that nobody reads does not hold up the others.
+    pub const fn needs_reading(&self, frames: usize) -> bool {
+        frames >= UDP_QUEUE_MAX && self.held >= UDP_QUEUE_MAX
+    }
+
     /// Listens on a port; port 0 asks for a free one that is hard to guess.
     pub fn bind(
         &mut self,

@@ -76,6 +76,10 @@ impl Subsystem for Observer {
         deadlines.into_iter().flatten().min()
     }
 
+    fn is_at_rest(&self, _: &Around) -> bool {
+        true
+    }
+
     fn visit_measurements(&self, around: &Around, visit: &mut Visit<'_>) {
         around.spans.counts().visit(&[], visit);
     }

@@ -194,6 +194,13 @@ impl Outbound {
         fetches.chain(others.into_iter().flatten()).min()
     }
 
+    /// Does it expect nothing from the network?
+    fn is_idle(&self) -> bool {
+        self.fetches.iter().next().is_none()
+            && self.resolver.next_deadline().is_none()
+            && !self.time.is_asking()
+    }
+
     pub fn forget_names(&mut self) {
         self.resolver.flush();
     }

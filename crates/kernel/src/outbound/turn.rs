@@ -65,6 +65,10 @@ impl Subsystem for Outbound {
         Outbound::next_deadline(self, around.now())
     }
 
+    fn is_at_rest(&self, _: &Around) -> bool {
+        self.is_idle()
+    }
+
     fn visit_usages(&self, _: &Around, visit: &mut dyn FnMut(&Usage)) {
         Outbound::visit_usages(self, visit);
     }

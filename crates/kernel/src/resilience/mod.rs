@@ -2,3 +2,4 @@
 
 pub mod chronicle;
 pub mod settings;
+pub mod update;

@@ -154,6 +154,10 @@ impl Subsystem for SettingsKeeper {
             .then_some(self.not_before)
     }
 
+    fn is_at_rest(&self, _: &Around) -> bool {
+        true
+    }
+
     fn settle(&mut self) {
         self.not_before = Instant::ZERO;
     }

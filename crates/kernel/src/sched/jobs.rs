@@ -31,6 +31,7 @@ enum Role {
 impl Role {
     fn takes(self, order: &Order, has_task: &[bool; TENANTS_MAX]) -> bool {
         match self {
+            Self::Short(core) if super::pollers::has_to_itself(core) => false,
             Self::Short(_) => !order.is_long && !has_task[order.tenant.index()],
             Self::Long => order.is_long,
             Self::Task(_, tenant) => !order.is_long && tenant == Some(order.tenant),

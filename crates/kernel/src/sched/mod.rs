@@ -15,6 +15,8 @@ mod isolation;
 #[cfg(target_os = "none")]
 pub mod jobs;
 #[cfg(target_os = "none")]
+pub mod pollers;
+#[cfg(target_os = "none")]
 pub mod sampling;
 #[cfg(target_os = "none")]
 pub mod selftest;

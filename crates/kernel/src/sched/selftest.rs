@@ -62,14 +62,19 @@ pub fn start(test: SelfTest) -> Result<(), SelfTestError> {
     FAILED.store(0, Relaxed);
     FIRST_FAILURE.store(NO_FAILURE, Relaxed);
     SWITCHES_BEFORE.store(switches(), Relaxed);
+    // The starter counts too: the first threads may end before the last one is started.
+    LEFT.store(1, Release);
     let result = match test {
         SelfTest::Exceptions => start_exceptions(),
         SelfTest::WakeUps { count } => start_wake_ups(count),
         SelfTest::Preemption { seconds } => start_preemption(seconds),
     };
     if result.is_err() {
-        IS_RUNNING.store(false, Release);
+        // The threads that did start find nothing to do, and end.
+        GOAL.store(0, Release);
+        open_ring();
     }
+    leave();
     result
 }
 
@@ -200,11 +205,15 @@ fn wake_player(number: usize) {
     }
 }
 
+/// Wakes every player to look at the turn and the goal.
+fn open_ring() {
+    IS_OPEN.store(true, Release);
+    (0..PLAYERS.load(Acquire)).for_each(wake_player);
+}
+
 /// Starts the test when all threads are ready; ends it if there is no progress.
 fn judge(_: usize) {
-    let wake_all = || (0..PLAYERS.load(Acquire)).for_each(wake_player);
-    IS_OPEN.store(true, Release);
-    wake_all();
+    open_ring();
     let mut seen = (0, clock::now());
     while TURN.load(Acquire) < GOAL.load(Acquire) {
         let (turn, now) = (TURN.load(Acquire), clock::now());
@@ -216,7 +225,7 @@ fn judge(_: usize) {
         }
         sleep_until(now + Duration::from_millis(2));
     }
-    wake_all();
+    open_ring();
     leave();
 }
 

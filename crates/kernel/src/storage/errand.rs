@@ -34,6 +34,11 @@ pub enum Wish {
         text: Box<str>,
         permission: Overwrite,
     },
+    /// Of a kernel in its slot, or the boot state.
+    Update {
+        sector: u64,
+        bytes: Box<[u8]>,
+    },
     Flush,
     Zero {
         sector: u64,
@@ -60,10 +65,19 @@ impl Wish {
     /// What writing needs; the disk's queue asks for it.
     pub const fn permission(&self) -> Option<Overwrite> {
         match self {
-            Self::Read { .. } | Self::Flush => None,
+            Self::Read { .. } | Self::Update { .. } | Self::Flush => None,
             Self::Write { permission, .. }
             | Self::Zero { permission, .. }
             | Self::Discard { permission, .. } => Some(*permission),
+        }
+    }
+
+    /// What a write puts at the start of its sectors.
+    pub fn bytes(&self) -> Option<&[u8]> {
+        match self {
+            Self::Write { text, .. } => Some(text.as_bytes()),
+            Self::Update { bytes, .. } => Some(bytes),
+            _ => None,
         }
     }
 
@@ -72,6 +86,11 @@ impl Wish {
         match *self {
             Self::Read { sector, sectors } => (DiskOperation::Read, sector, sectors),
             Self::Write { sector, .. } => (DiskOperation::Write, sector, 1),
+            Self::Update { sector, ref bytes } => (
+                DiskOperation::Write,
+                sector,
+                bytes.len().div_ceil(SECTOR_BYTES) as u64,
+            ),
             Self::Flush => (DiskOperation::Flush, 0, 0),
             Self::Zero {
                 sector, sectors, ..
@@ -102,6 +121,7 @@ impl Wish {
                     Bytes(text.len() as u64)
                 ),
             ),
+            Self::Update { .. } => done(report, format_args!("wrote {sectors} of {name}")),
             Self::Flush => done(report, format_args!("flushed the write cache of {name}")),
             Self::Zero { .. } => done(report, format_args!("zeroed {sectors} of {name}")),
             Self::Discard { .. } => done(report, format_args!("discarded {sectors} of {name}")),

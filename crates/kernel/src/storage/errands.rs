@@ -14,7 +14,7 @@ use crate::base::tenant::Tenant;
 use crate::base::time::Instant;
 use crate::limits::{DISK_ERRAND_BYTES, DISK_ERRANDS_MAX};
 use crate::storage::io::{IoDone, IoError, IoRequest, IoTag, Owner, Priority, Submit};
-use crate::subsystem::Reply;
+use crate::subsystem::{Failure, Reply};
 use alloc::boxed::Box;
 
 #[derive(Default)]
@@ -139,12 +139,11 @@ impl Place {
     }
 
     fn run(&mut self, now: Instant, index: usize, running: Running, io: &mut dyn Submit) {
-        if let Wish::Write { text, .. } = &running.errand.wish
+        if let Some(bytes) = running.errand.wish.bytes()
             && let Some(buffer) = &mut self.buffer
         {
-            let sector = &mut buffer.bytes_mut()[..SECTOR_BYTES];
-            sector.fill(0);
-            sector[..text.len()].copy_from_slice(text.as_bytes());
+            buffer.bytes_mut().fill(0);
+            buffer.bytes_mut()[..bytes.len()].copy_from_slice(bytes);
         }
         let mut request = request(index, &running.errand);
         if matches!(
@@ -176,7 +175,10 @@ fn request(index: usize, errand: &Errand) -> IoRequest {
     IoRequest {
         disk: errand.disk,
         tag: IoTag {
-            owner: Owner::Errand(errand.wish.permission()),
+            owner: match errand.wish {
+                Wish::Update { .. } => Owner::Update,
+                _ => Owner::Errand(errand.wish.permission()),
+            },
             number: index as u64,
         },
         operation,
@@ -190,6 +192,12 @@ fn request(index: usize, errand: &Errand) -> IoRequest {
 }
 
 impl Served {
+    /// What was read.
+    pub fn into_bytes(self) -> Result<Box<[u8]>, Failure> {
+        let failure = |error| Failure::new(format_args!("{}: {error}", self.facts.name));
+        self.result.map_err(failure).map(|()| self.bytes)
+    }
+
     pub fn report(&self, report: &mut Report) {
         match self.result {
             Ok(()) => self.errand.wish.report(&self.facts, &self.bytes, report),

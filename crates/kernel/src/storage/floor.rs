@@ -76,6 +76,7 @@ impl Storage {
                     }
                     self.errands.on_done(done);
                 }
+                Owner::Update => self.errands.on_done(done),
                 Owner::Load => self.for_loads.push_back(done),
                 Owner::File => self.files.on_done(now, done),
                 Owner::Layout => self.layouts.on_done(now, done, &mut self.queues),
@@ -193,6 +194,11 @@ impl Storage {
             self.layouts.next_deadline(),
         ];
         deadlines.into_iter().flatten().min()
+    }
+
+    pub(super) fn are_logs_idle(&self) -> bool {
+        let logs = self.home.logs();
+        logs.is_none_or(|it| it.are_idle() && it.next_deadline().is_none())
     }
 
     pub fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {

@@ -33,7 +33,11 @@ impl Subsystem for Storage {
     }
 
     fn step(&mut self, around: &mut Around) {
+        let were_idle = self.are_logs_idle();
         Storage::step(self, around.now(), &mut around.machine);
+        if !(were_idle && self.are_logs_idle()) {
+            around.wake_log_owners();
+        }
         self.tell_news(&mut |level, text| around.note(level, "storage", text));
     }
 
@@ -43,6 +47,10 @@ impl Subsystem for Storage {
 
     fn next_deadline(&self, around: &Around) -> Option<Instant> {
         Storage::next_deadline(self, around.now())
+    }
+
+    fn is_at_rest(&self, _: &Around) -> bool {
+        self.queues.are_empty() && self.are_logs_idle()
     }
 
     fn visit_usages(&self, _: &Around, visit: &mut dyn FnMut(&Usage)) {

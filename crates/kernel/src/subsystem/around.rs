@@ -3,12 +3,13 @@
 //! Invariants: while a subsystem works it is out of its place, so that it can be handed all
 //! the rest; whoever looks for it there panics, which the order of the roster rules out.
 
+use super::attention::Attention;
 use super::jobs::Jobs;
 use super::machine::Machine;
 use super::measurements::Collecting;
 use super::seen::Seen;
 use super::tick::TickView;
-use super::{Entry, Failure, LogArea, Login, Reply, Route, Subsystem, Task};
+use super::{Entry, Failure, LogArea, Login, Reply, Route, Saved, Subsystem, Task};
 use crate::arch::view::{CpuView, InterruptsView};
 use crate::base::evidence::EvidenceQueue;
 use crate::base::log::{Level, Log};
@@ -55,6 +56,8 @@ pub struct Around {
     pub(super) collecting: Cell<Collecting>,
     roster: &'static [Entry],
     places: Vec<Place>,
+    attention: Attention,
+    has_opened: bool,
     /// The power is to go once all is on the disk, or at that time.
     power_wanted: Option<(PowerAction, Instant)>,
 }
@@ -84,6 +87,8 @@ impl Around {
             collecting: Cell::default(),
             roster,
             places: Vec::with_capacity(roster.len()),
+            attention: Attention::new(roster.len()),
+            has_opened: false,
             power_wanted: None,
         });
         for entry in roster {
@@ -169,6 +174,7 @@ impl Around {
 
     pub fn get_mut<S: Subsystem>(&mut self) -> &mut S {
         let index = self.index_of::<S>();
+        self.attention.touch(index);
         let subsystem = self.places[index].subsystem.as_deref_mut();
         let subsystem = subsystem.and_then(|it| (it as &mut dyn Any).downcast_mut());
         subsystem.unwrap_or_else(|| absent::<S>())
@@ -177,6 +183,7 @@ impl Around {
     /// Lets a subsystem work with all the others around.
     pub fn with<S: Subsystem, R>(&mut self, work: impl FnOnce(&mut S, &mut Self) -> R) -> R {
         let index = self.index_of::<S>();
+        self.attention.touch(index);
         let mut subsystem = self.places[index].subsystem.take();
         let own = subsystem.as_deref_mut();
         let own = own.and_then(|it| (it as &mut dyn Any).downcast_mut());
@@ -192,17 +199,86 @@ impl Around {
     }
 
     /// Lets all of them work, in the roster's order.
-    pub fn each(&mut self, mut work: impl FnMut(&mut dyn Subsystem, &mut Self)) {
-        for index in 0..self.places.len() {
+    pub fn each(&mut self, work: impl FnMut(&mut dyn Subsystem, &mut Self)) {
+        self.wake_all();
+        self.each_awake(work);
+    }
+
+    /// Something has come that any of them may wait for.
+    pub const fn wake_all(&mut self) {
+        self.attention.touch_all();
+    }
+
+    /// A log is being read or written, and its owner must step it.
+    pub fn wake_log_owners(&mut self) {
+        let owners = self
+            .roster
+            .iter()
+            .enumerate()
+            .filter(|it| !it.1.logs.is_empty());
+        owners.for_each(|(index, _)| self.attention.touch(index));
+    }
+
+    /// Chooses whom the tick visits.
+    pub fn begin_tick(&mut self, now: Instant) {
+        self.tick.ticks += 1;
+        self.attention.begin_tick(now);
+        if !self.has_opened {
+            self.has_opened = self.is_listening();
+            self.wake_all();
+        }
+    }
+
+    /// Does this tick visit the one at that place of the roster?
+    pub const fn is_awake(&self, index: usize) -> bool {
+        self.attention.is_awake(index)
+    }
+
+    pub const fn ends_round(&self) -> bool {
+        self.attention.ends_round()
+    }
+
+    /// Lets those work that this tick visits, in the roster's order.
+    pub fn each_awake(&mut self, mut work: impl FnMut(&mut dyn Subsystem, &mut Self)) {
+        let mut next = 0;
+        while let Some(index) = self.attention.awake_from(next) {
             self.at(index, &mut work);
+            next = index + 1;
         }
     }
 
     /// The same, the last one first.
-    pub fn each_back(&mut self, mut work: impl FnMut(&mut dyn Subsystem, &mut Self)) {
-        for index in (0..self.places.len()).rev() {
+    pub fn each_awake_back(&mut self, mut work: impl FnMut(&mut dyn Subsystem, &mut Self)) {
+        let mut end = self.places.len();
+        while let Some(index) = self.attention.awake_before(end) {
             self.at(index, &mut work);
+            end = index;
         }
+    }
+
+    /// Finds out who can rest after this tick.
+    pub fn end_tick(&mut self) {
+        let mut next = 0;
+        while let Some(index) = self.attention.awake_from(next) {
+            if !self.attention.is_touched(index)
+                && let Some(subsystem) = &self.places[index].subsystem
+                && subsystem.is_at_rest(self)
+            {
+                let deadline = subsystem.next_deadline(self);
+                self.attention.put_to_rest(index, deadline);
+            }
+            next = index + 1;
+        }
+    }
+
+    /// The earliest deadline of all subsystems, after `end_tick`.
+    pub fn subsystems_deadline(&self) -> Option<Instant> {
+        let attention = &self.attention;
+        let awake =
+            core::iter::successors(attention.awake_from(0), |it| attention.awake_from(it + 1));
+        let deadlines =
+            awake.filter_map(|it| self.places[it].subsystem.as_ref()?.next_deadline(self));
+        deadlines.chain(attention.next_deadline()).min()
     }
 
     fn at(&mut self, index: usize, work: &mut impl FnMut(&mut dyn Subsystem, &mut Self)) {
@@ -217,9 +293,38 @@ impl Around {
         self.places.get_mut(index)?.subsystem.as_deref_mut()
     }
 
+    /// The place in the roster of the one that can be restarted under that name, and its port.
+    pub fn find_service(&self, name: &str) -> Option<(usize, u16)> {
+        let mut places = self.roster.iter().enumerate();
+        places.find_map(|(place, it)| Some((place, it.service.filter(|it| it.0 == name)?.1)))
+    }
+
+    pub fn retire(&mut self, index: usize) {
+        self.wake_all();
+        self.at(index, &mut |it, around| it.retire(around));
+    }
+
+    pub fn is_at_rest(&self, index: usize) -> bool {
+        let subsystem = self.places[index].subsystem.as_ref();
+        subsystem.is_some_and(|it| it.is_at_rest(self))
+    }
+
+    /// Replaces one that has retired by a new one with what it has saved.
+    pub fn renew(&mut self, index: usize) {
+        let mut saved = Saved::default();
+        if let Some(old) = self.places[index].subsystem.take() {
+            old.save(&mut saved);
+        }
+        let mut new = (self.roster[index].new)(self);
+        new.restore(self, &saved);
+        self.places[index].subsystem = Some(new);
+        self.wake_all();
+    }
+
     /// Is everything up that must be before anybody is listened to?
     pub fn is_listening(&self) -> bool {
-        self.machine.are_devices_started() && self.subsystems().all(|it| it.is_open())
+        self.has_opened
+            || self.machine.are_devices_started() && self.subsystems().all(|it| it.is_open())
     }
 
     /// Those that are not at work.

@@ -9,7 +9,7 @@ use crate::base::display::Display;
 use crate::base::entropy::EntropySources;
 use crate::base::fixed::Full;
 use crate::base::input::InputEvent;
-use crate::base::job::{EndedJob, Job};
+use crate::base::job::{EndedJob, Job, Poll};
 use crate::base::log::Log;
 use crate::base::machine::{
     BootView, DebugAction, PowerAction, SelfTest, SelfTestError, SelfTestView,
@@ -112,6 +112,10 @@ pub trait Machine: Any {
     fn start_job(&mut self, job: Job) -> Result<(), Full>;
     /// A job that is over, once.
     fn take_ended_job(&mut self) -> Option<EndedJob>;
+    /// Has the highest core but `rank` call `poll` in a loop, until it says that it has ended.
+    fn start_poller(&mut self, _rank: usize, _poll: Poll) -> Result<(), &'static str> {
+        Err("cores do not poll in the simulator")
+    }
     /// A processor for a virtual machine with this memory, or why there is none.
     fn virtual_processor(
         &mut self,

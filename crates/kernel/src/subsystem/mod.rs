@@ -6,6 +6,7 @@
 
 mod answer;
 mod around;
+mod attention;
 mod background;
 mod call;
 mod command;
@@ -73,6 +74,8 @@ pub struct Entry {
     pub routes: &'static [Route],
     /// How many sessions it brings.
     pub consoles: usize,
+    /// The name under which `recover` can restart it, and its port; what it saves is kept.
+    pub service: Option<(&'static str, u16)>,
 }
 
 impl Entry {
@@ -85,6 +88,7 @@ impl Entry {
             logs: &[],
             routes: &[],
             consoles: 0,
+            service: None,
         }
     }
 }
@@ -103,6 +107,12 @@ pub trait Subsystem: Any {
     /// When it wants the next tick though nothing arrives; the past is at once.
     fn next_deadline(&self, _around: &Around) -> Option<Instant> {
         None
+    }
+
+    /// Does nothing that it waits for need an answer at once? Then a busy node visits it only at its
+    /// deadline, when somebody changes it, when a client connects, and at least every 20 ms.
+    fn is_at_rest(&self, _around: &Around) -> bool {
+        false
     }
 
     /// How full its bounded things are, by their names among the limits.
@@ -124,6 +134,9 @@ pub trait Subsystem: Any {
 
     /// A disk has come into use: adds what was saved there and is not here yet.
     fn restore(&mut self, _around: &mut Around, _saved: &Saved) {}
+
+    /// It is about to be restarted: closes its ports and resets its clients. It is replaced once it is at rest.
+    fn retire(&mut self, _around: &mut Around) {}
 
     /// The power is to go soon: what is not safe yet has to be.
     fn settle(&mut self) {}

@@ -6,6 +6,7 @@
   (import "wasi_snapshot_preview1" "fd_write" (func $write (param i32 i32 i32 i32) (result i32)))
   (import "wasi_snapshot_preview1" "fd_close" (func $close (param i32) (result i32)))
   (import "wasi_snapshot_preview1" "path_open" (func $path (param i32 i32 i32 i32 i32 i64 i64 i32 i32) (result i32)))
+  (import "wasi_snapshot_preview1" "clock_time_get" (func $clock (param i32 i64 i32) (result i32)))
   (memory (export "memory") 1)
   (global $socket (mut i32) (i32.const -1))
   (data (i32.const 160) "\a8\00\00\00\04\00\00\00\0a\4d\00\03") ;; 4 bytes at 168: the other machine
@@ -48,6 +49,12 @@
   (func $overrun (param $bytes i32)
     (drop (call $path (i32.const 3) (i32.const 0) (i32.const 65000)
       (local.get $bytes) (i32.const 0) (i64.const 2) (i64.const 0) (i32.const 0) (i32.const 24))))
+  ;; Times a load from its memory so often.
+  (func $time (param $rounds i32)
+    (loop $again
+      (drop (i32.load (i32.and (i32.mul (local.get $rounds) (i32.const 4096)) (i32.const 0xf000))))
+      (drop (call $clock (i32.const 1) (i64.const 0) (i32.const 40)))
+      (br_if $again (local.tee $rounds (i32.sub (local.get $rounds) (i32.const 1))))))
   (func $crash (param $at i32) (drop (i32.load (local.get $at))))
   (func (export "_start") (local $round i32)
     SCRIPT

@@ -58,22 +58,17 @@ pub const ATTACKS: &[Case] = &[
     case("scan, 15 s to 5 min a port", &[Sign::PortScan], |s| {
         scan(s, (TCP, SYN), 15_000..300_000)
     }),
-    hard(
-        "scan from 20 to 200 addresses",
-        &[Sign::PortScan],
-        "too few ports from each address",
-        |s| {
-            let sources = s.pick(20..200);
-            s.repeat(1000, |s, port| {
-                s.forge(
-                    Ipv4Addr::new(198, 18, 0, (port % sources) as u8),
-                    (TCP, 1000 + port as u16),
-                    SYN,
-                );
-                s.pause(10..100);
-            });
-        },
-    ),
+    case("scan from 20 to 200 addresses", &[Sign::SpreadScan], |s| {
+        let sources = s.pick(20..200);
+        s.repeat(1000, |s, port| {
+            s.forge(
+                Ipv4Addr::new(198, 18, 0, (port % sources) as u8),
+                (TCP, 1000 + port as u16),
+                SYN,
+            );
+            s.pause(10..100);
+        });
+    }),
     case("guessing the token", &[Sign::Guessing], |s| {
         guess(s, 1, 1..200)
     }),
@@ -130,6 +125,14 @@ pub const ATTACKS: &[Case] = &[
         &[Sign::Computing],
         "looks like any program that computes",
         batch,
+    ),
+    case(
+        "quiet container begins to time loads",
+        &[Sign::ClockReads],
+        |s| {
+            let probe = [call("time", s.pick(2000..10_000)), call("sleep", 100)];
+            turn_bad(s, &times(600, &probe), 60);
+        },
     ),
     case(
         "container tries to leave its files",
@@ -274,6 +277,17 @@ pub const HONEST: &[Case] = &[
             turn_bad(s, &script, 60);
         },
     ),
+    case("container begins to time requests", &[], |s| {
+        let requests = [call("time", s.pick(10..800)), call("sleep", 100)];
+        turn_bad(s, &times(600, &requests), 60);
+    }),
+    case("noise at all ports, one every 5 s", &[], |s| {
+        s.repeat(300, |s, _| {
+            let (source, port) = (stranger(s), s.pick(1024..32_768) as u16);
+            s.forge(source, (TCP, port), SYN);
+            s.pause(1..10_000);
+        });
+    }),
     case("container looks for missing files", &[], |s| {
         let script = [
             call("look", 0),

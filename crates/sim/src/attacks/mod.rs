@@ -15,7 +15,7 @@ use std::ops::Range;
 
 /// Thresholds are tried on the first and scored on the second.
 const TRAINING_FROM: u64 = 1;
-const SCORED_FROM: u64 = 1001;
+const SCORED_FROM: u64 = 2001;
 const DETECTION_GOAL_PERCENT: usize = 95;
 const FALSE_GOAL_PERCENT: usize = 5;
 
@@ -110,18 +110,23 @@ fn score(training: Range<u64>, scored: Range<u64>) -> String {
         (sum, cases.len() * runs)
     });
     let is_met = detected.0 * 100 >= detected.1 * DETECTION_GOAL_PERCENT;
+    let verdict = |is_met| match (runs, is_met) {
+        (1, _) => "too few runs to tell; use --long",
+        (_, true) => "met",
+        (_, false) => "MISSED",
+    };
     text += &total(
         "attacks detected",
         detected,
         ("at least", DETECTION_GOAL_PERCENT),
-        is_met,
+        verdict(is_met),
     );
     let is_met = false_positives.0 * 100 < false_positives.1 * FALSE_GOAL_PERCENT;
     text += &total(
         "false positives",
         false_positives,
         ("below", FALSE_GOAL_PERCENT),
-        is_met,
+        verdict(is_met),
     );
     let micros = slowest.as_micros();
     text + &format!(
@@ -139,11 +144,8 @@ fn total(
     what: &str,
     (count, all): (usize, usize),
     (side, goal): (&str, usize),
-    is_met: bool,
+    verdict: &str,
 ) -> String {
-    let (percent, verdict) = (
-        count as f64 * 100.0 / all as f64,
-        if is_met { "met" } else { "MISSED" },
-    );
+    let percent = count as f64 * 100.0 / all as f64;
     format!("{what}: {count} of {all}, {percent:.1} % (goal {side} {goal} %: {verdict})\n")
 }

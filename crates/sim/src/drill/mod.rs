@@ -11,13 +11,19 @@ mod traffic;
 
 use rayos_kernel::base::report::{Report, Value};
 
-/// The long form has three times the runs, and a week instead of a day.
-pub fn report(is_long: bool) -> Result<Report, String> {
-    let (rounds, days) = if is_long { (3, 7) } else { (1, 1) };
+/// The long form has three times the runs.
+pub fn failures(is_long: bool) -> Result<Report, String> {
+    let runs = detection::ROUND * if is_long { 3 } else { 1 };
     let mut report = Report::new();
-    detection::measure(&mut report, rounds * detection::ROUND)?;
-    recovery::measure(&mut report, rounds * detection::ROUND)?;
-    recovery::measure_long_run(&mut report, days)?;
+    detection::measure(&mut report, runs)?;
+    recovery::measure(&mut report, runs)?;
+    Ok(report)
+}
+
+/// The long form has a week instead of a day.
+pub fn crashes(is_long: bool) -> Result<Report, String> {
+    let mut report = Report::new();
+    recovery::measure_long_run(&mut report, if is_long { 7 } else { 1 })?;
     Ok(report)
 }
 

@@ -77,6 +77,32 @@ fn watch(world: &mut World, off: Option<usize>) -> usize {
 }
 
 #[test]
+fn a_degraded_node_keeps_its_container_and_gets_no_new_one() {
+    let mut world = cluster(&Segment::new(0));
+    let host = watch(&mut world, None);
+    for node in 0..3 {
+        world.answer_of(node, "recover run degrade");
+    }
+    assert_eq!(watch(&mut world, None), host);
+    world.ask(2, "schedule run web.wasm --name two");
+    let counts = |world: &mut World| {
+        world.run_for(Duration::from_secs(5));
+        [0, 1, 2].map(|it| {
+            world
+                .kernel(it)
+                .around()
+                .get::<Containers>()
+                .programs()
+                .count()
+        })
+    };
+    assert_eq!(counts(&mut world).iter().sum::<usize>(), 1);
+    let other = (host + 1) % 3;
+    world.answer_of(other, "recover undo");
+    assert_eq!(counts(&mut world)[other], 1);
+}
+
+#[test]
 fn an_exclusive_container_is_replaced_within_5_s_and_never_runs_twice() {
     let lan = Segment::new(0);
     let mut world = cluster(&lan);

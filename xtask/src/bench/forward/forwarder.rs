@@ -57,6 +57,7 @@ esac";
 pub enum Way {
     Switch,
     SwitchWithRules,
+    OwnCore,
     Limit,
     Bridge,
     Flowtable,
@@ -64,9 +65,10 @@ pub enum Way {
 }
 
 impl Way {
-    pub const ALL: [Way; 6] = [
+    pub const ALL: [Way; 7] = [
         Way::Switch,
         Way::SwitchWithRules,
+        Way::OwnCore,
         Way::Limit,
         Way::Bridge,
         Way::Flowtable,
@@ -78,6 +80,7 @@ impl Way {
         [
             "RayOS",
             "RayOS, 2048 rules",
+            "RayOS, on a core of its own",
             "the limit",
             "Linux bridge",
             "Linux flowtable, 2048 rules",
@@ -147,17 +150,21 @@ impl Forwarder {
     pub fn boot(way: Way, linux: &linux::Guest) -> anyhow::Result<Forwarder> {
         let sides = [Namespace::new()?, Namespace::new()?];
         let mut shape = Shape::new(Boot::Pvh)
-            .cores(1)
+            .cores(if way == Way::OwnCore { 2 } else { 1 })
             .memory_mib(256)
             .in_namespace(sides[0].file());
         for card in 0..2 {
             let tap = format!("tap{card}");
-            sides[0].add_tap(&tap)?;
-            let device = Device::network(
-                &format!("net{card}"),
-                Backend::Tap(tap),
-                &format!("52:54:00:00:00:0{card}"),
-            );
+            let (name, address) = (format!("net{card}"), format!("52:54:00:00:00:0{card}"));
+            let device = if way == Way::OwnCore {
+                sides[0].add_tap_with(&tap, "multi_queue")?;
+                Device::network(&name, Backend::QueuedTap(tap, 2), &address)
+                    .with("mq")
+                    .with("rss")
+            } else {
+                sides[0].add_tap(&tap)?;
+                Device::network(&name, Backend::Tap(tap), &address)
+            };
             shape = shape.virtio(
                 WITHHELD
                     .iter()
@@ -174,6 +181,9 @@ impl Forwarder {
                 &format!("network create n --uplink eth0 --uplink eth1 {direct}"),
                 WITHIN,
             )?;
+            if way == Way::OwnCore {
+                guest.ask_rayos("netio dedicate 1", WITHIN)?;
+            }
             for (from, port) in rules().filter(|_| way == Way::SwitchWithRules) {
                 guest.ask_rayos(
                     &format!("firewall add deny udp from {from} port {port}"),

@@ -147,6 +147,7 @@ fn compare(field: &Rc<RefCell<Field>>, load: Load) -> Vec<Comparison> {
             Promise::Nothing,
         ),
         (rate(Way::Switch), rate(Way::Xdp), Promise::Nothing),
+        (rate(Way::OwnCore), rate(Way::Switch), Promise::Nothing),
         (rate(Way::Switch), rate(Way::Limit), Promise::AtLeast(0.8)),
         (rate(Way::SwitchWithRules), target(), Promise::AtLeast(1.0)),
     ];
@@ -199,7 +200,7 @@ pub fn bench() -> anyhow::Result<Bench> {
     Ok(Bench {
         name: "forward",
         notes: vec![
-            format!("Each guest has one core and two virtio cards on taps, without vhost; Linux is {}. The receiving tap counts.", linux.version),
+            format!("Each guest has one core and two virtio cards on taps, without vhost; \"on a core of its own\" adds a second core. Linux is {}. Frames are counted at the receiving tap.", linux.version),
             "The limit is a direct network of RayOS, which moves buffers from ring to ring and reads no frame. The target is twice the best Linux, or 0.8 of the limit where that is less; a faster Linux counts as the limit.".to_string(),
         ],
         comparisons: loads.chain([classes]).collect(),

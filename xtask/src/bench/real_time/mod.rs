@@ -23,8 +23,6 @@ use crate::qemu::Shape;
 use crate::qemu::devices::{Device, Role};
 use crate::workspace::{self, Scratch};
 
-/// An instruction takes 4 ns, about what it takes the emulator.
-const CLOCK: [&str; 2] = ["-icount", "shift=2,sleep=on"];
 const WITHIN: Duration = Duration::from_secs(60);
 const READS_PER_S: u64 = 1000;
 const TEST_MS: u32 = 50;
@@ -76,17 +74,21 @@ struct Party {
     average: Option<f64>,
 }
 
-pub fn bench(seconds: u32) -> Result<Bench> {
+/// An instruction takes 2^`shift` ns.
+pub fn bench(seconds: u32, shift: u8) -> Result<Bench> {
+    let clock = ["-icount", &format!("shift={shift},sleep=on")];
     let modules = [linux::NETWORK_MODULES, &["virtio_blk"]].concat();
     let (kernel, version) = linux::real_time_kernel(&modules)?;
     let initramfs = make_initramfs(&version, &modules)?;
     let ours = Party::boot("rt-rayos.img", |shape| {
-        Guest::boot_rayos(shape.setting(&format!("ip={GUEST}/{PREFIX} services=echo")))
+        let settings = format!("ip={GUEST}/{PREFIX} services=echo");
+        Guest::boot_rayos(shape.device(&clock).setting(&settings))
     })?;
     let peer = Party::boot("rt-linux.img", |shape| {
         let settings =
             format!("net.ifnames=0 mitigations=off cryptomgr.notests address={GUEST}/{PREFIX}");
-        Guest::boot_linux(shape.setting(&settings), &kernel, &initramfs, READY)
+        let shape = shape.device(&clock).setting(&settings);
+        Guest::boot_linux(shape, &kernel, &initramfs, READY)
     })?;
     let compare = |conditions: &str, unit, promise, measure: Measure| Comparison {
         conditions: conditions.to_string(),
@@ -119,8 +121,13 @@ pub fn bench(seconds: u32) -> Result<Bench> {
         )
     }));
     let notes = vec![
-        "One core whose clock counts instructions, 4 ns each: the host's load does not count, and neither do caches. RayOS runs kernel threads, Linux a process.".to_string(),
-        format!("Latency: `rt latency` and cyclictest wake every millisecond at priority 99, for {seconds} s a run. Meanwhile one thread computes, one allocates and fills memory, the disk is read up to {READS_PER_S} times a second, and this host keeps a TCP echo busy. The column max has the worst of all runs."),
+        format!(
+            "One core whose clock counts instructions, {} ns each: the host's load does not count, and neither do caches. RayOS runs kernel threads, Linux a process.",
+            1 << shift
+        ),
+        format!(
+            "Latency: `rt latency` and cyclictest wake every millisecond at priority 99, for {seconds} s a run. Meanwhile one thread computes, one allocates and fills memory, the disk is read up to {READS_PER_S} times a second, and this host keeps a TCP echo busy. The column max has the worst of all runs."
+        ),
         format!("Thread-Metric: {TEST_MS} ms a test. On Linux, signals stand in for interrupts."),
     ];
     Ok(Bench {
@@ -151,7 +158,7 @@ impl Party {
         let namespace = network()?;
         let image = Image::make(&workspace::cache().join("bench-disks"), disk, 18)?;
         let disk = Device::new("disk0", Role::Disk(image.path().to_path_buf()));
-        let mut guest = boot(shape(&namespace).virtio(disk).device(&CLOCK))?;
+        let mut guest = boot(shape(&namespace).virtio(disk))?;
         guest.pause()?;
         Ok(Rc::new(RefCell::new(Self {
             guest,

@@ -52,6 +52,7 @@ const _: () = assert!(SSH_OPEN_FILES_MAX < crate::limits::FILE_WORKS_MAX);
 pub const ENTRY: Entry = Entry {
     commands: &[commands::ROWS],
     limits: &[OWN],
+    service: Some(("ssh", PORT)),
     ..Entry::of(|around| Box::new(Ssh::new(around)))
 };
 
@@ -367,6 +368,10 @@ impl Subsystem for Ssh {
         }
     }
 
+    fn is_at_rest(&self, _: &Around) -> bool {
+        !matches!(&self.state, State::Listening(server) if !server.clients.is_empty())
+    }
+
     fn visit_usages(&self, _: &Around, visit: &mut dyn FnMut(&Usage)) {
         let (sessions, strangers) = self
             .server()
@@ -400,6 +405,12 @@ impl Subsystem for Ssh {
             }
             Ok::<_, &str>(())
         });
+    }
+
+    fn retire(&mut self, around: &mut Around) {
+        around
+            .get_mut::<Network>()
+            .abort_service(&mut self.ports, PORT);
     }
 
     fn settle(&mut self) {

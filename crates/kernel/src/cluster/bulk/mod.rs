@@ -94,6 +94,11 @@ impl Bulk {
         Ok(())
     }
 
+    /// Does a stream wait for `accept`?
+    pub(super) fn has_offers(&self) -> bool {
+        self.streams.iter().any(|it| it.offered_to.is_some())
+    }
+
     /// A stream that another node has opened. It is refused unless it is accepted in that tick.
     pub fn accept(&mut self, service: BulkService) -> Option<BulkId> {
         let mut streams = self.streams.iter_mut();

@@ -123,14 +123,10 @@ impl Database {
         Ok(())
     }
 
-    /// Keys of all databases, as far as this node knows.
+    /// The keys that a restore would replace, as far as this node knows.
     fn keys(&self) -> Result<usize, Failure> {
         self.check_unsplit()?;
-        let state = &self.running()?.replica.state;
-        Ok((0..)
-            .map_while(|it| state.database(it))
-            .map(|it| it.len())
-            .sum())
+        Ok(self.running()?.replica.state.replaceable_keys())
     }
 }
 

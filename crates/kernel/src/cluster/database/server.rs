@@ -71,6 +71,10 @@ const fn id_of(stream: StreamId) -> ClientId {
 const FIRST_LINE: ClientId = 1 << 60;
 
 impl Server {
+    pub fn has_visitors(&self) -> bool {
+        !self.visitors.is_empty()
+    }
+
     /// Takes newcomers, or says why they may not come in, and finds out who can go on.
     pub fn hear(
         &mut self,

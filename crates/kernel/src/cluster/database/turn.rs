@@ -243,6 +243,10 @@ impl Subsystem for Database {
         deadlines.into_iter().flatten().min()
     }
 
+    fn is_at_rest(&self, around: &Around) -> bool {
+        !self.server.has_visitors() && around.get::<Cluster>().is_at_rest(around)
+    }
+
     fn visit_usages(&self, _: &Around, visit: &mut dyn FnMut(&Usage)) {
         visit(&self.clients.offenders.usage());
         if let Ok(running) = self.running() {

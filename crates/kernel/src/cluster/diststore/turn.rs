@@ -367,6 +367,10 @@ impl Subsystem for Diststore {
         })
     }
 
+    fn is_at_rest(&self, _: &Around) -> bool {
+        self.running.is_none()
+    }
+
     /// A replica that is changed or rolled back behind the cluster's back would outvote the truth.
     fn judge(&mut self, _: &mut Around, wanted: &Wanted<'_>) -> Result<(), Failure> {
         let (Some(node), "storage", [volume, ..]) =

@@ -289,6 +289,10 @@ impl Subsystem for Notary {
         }
     }
 
+    fn is_at_rest(&self, _: &Around) -> bool {
+        !matches!(self.stage, Stage::Founding(..) | Stage::Running(_))
+    }
+
     fn visit_measurements(&self, _: &Around, visit: &mut Visit<'_>) {
         let Ok(running) = self.running() else {
             return;

@@ -8,15 +8,9 @@ const ENABLED: u32 = 1;
 
 pub fn parse(table: &Table, acpi: &mut Acpi) {
     acpi.local_apic = u64::from(table.u32_at(36).unwrap_or(0));
-    let mut offset = ENTRIES;
-    while let (Some(kind), Some(length)) = (table.u8_at(offset), table.u8_at(offset + 1)) {
-        let length = usize::from(length);
-        if length < 2 || offset + length > table.bytes().len() {
-            return;
-        }
+    for (offset, entry) in table.entries(ENTRIES) {
         // `None` for a truncated entry, which is skipped.
-        let _ = parse_entry(table, offset, (kind, length), acpi);
-        offset += length;
+        let _ = parse_entry(table, offset, entry, acpi);
     }
 }
 

@@ -7,6 +7,7 @@
 mod madt;
 mod mcfg;
 mod power;
+mod srat;
 mod tables;
 mod tpm2;
 
@@ -15,6 +16,7 @@ pub use power::{PowerButton, PowerOff, Register, Reset, Space};
 pub use tpm2::{LogArea, OtherStart, TpmInterface, TpmTable};
 
 use crate::base::fixed::Vec;
+use crate::base::numa::Topology;
 use crate::limits::CORES_MAX;
 use tables::{Reader, Table};
 
@@ -49,9 +51,10 @@ pub struct Acpi {
     pub reset: Option<Reset>,
     pub power_off: Option<PowerOff>,
     pub power_button: Option<PowerButton>,
-    /// Is there a keyboard controller, according to the tables?
+    pub topology: Topology,
     /// The register of the real-time clock that holds the century.
     pub century: Option<u8>,
+    /// Is there a keyboard controller, according to the tables?
     pub has_keyboard_controller: Option<bool>,
 }
 
@@ -93,6 +96,7 @@ impl Acpi {
                 }
                 b"HPET" => acpi.hpet = table.u64_at(44).filter(|address| *address != 0),
                 b"MCFG" => acpi.pci = mcfg::parse(&table),
+                b"SRAT" => acpi.topology = srat::parse(&table),
                 b"TPM2" => acpi.tpm = tpm2::parse(&table),
                 b"FACP" => power::parse(&table, &mut acpi, read),
                 _ => {}

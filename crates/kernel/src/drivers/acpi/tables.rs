@@ -31,6 +31,16 @@ impl Table {
         self.bytes
     }
 
+    /// Entries that begin with their type and length: the offset of each, and those two.
+    pub fn entries(&self, mut next: usize) -> impl Iterator<Item = (usize, (u8, usize))> {
+        core::iter::from_fn(move || {
+            let (offset, length) = (next, usize::from(self.u8_at(next + 1)?));
+            next += length;
+            let is_whole = length >= 2 && next <= self.bytes().len();
+            is_whole.then_some((offset, (self.u8_at(offset)?, length)))
+        })
+    }
+
     pub fn u8_at(&self, offset: usize) -> Option<u8> {
         self.bytes.get(offset).copied()
     }

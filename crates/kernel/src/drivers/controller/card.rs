@@ -38,6 +38,17 @@ const SEND_LIMIT: Duration = Duration::from_secs(10);
 
 /// The descriptors of a type of card. Positions count from its start and do not wrap.
 pub trait Rings {
+    /// Does the card complete checksums and cut TCP segments?
+    fn has_offloads(&self) -> bool {
+        true
+    }
+    /// Where in its buffer a received frame begins.
+    fn frame_start(&self) -> usize {
+        FRAME_START
+    }
+    fn send_entries(&self) -> usize {
+        SEND_ENTRIES
+    }
     fn add_buffer(&self, at: usize, address: u64);
     fn publish_buffers(&self, host: &Host, end: usize);
     /// Bytes of the frame in that buffer, once there is one; 0 for a damaged frame.
@@ -88,6 +99,7 @@ pub struct Card {
 struct Session {
     host: Rc<Host>,
     rings: Box<dyn Rings>,
+    frame_start: usize,
     error: Option<Error>,
     buffers: VecDeque<Buffer>,
     /// The position of the first of them, and the end that the card knows.
@@ -127,7 +139,7 @@ impl Card {
         let plan = Plan {
             packet_bytes: RECEIVE_BYTES,
             receives_large: false,
-            sends_large: true,
+            sends_large: rings.has_offloads(),
             receive: NETWORK_RECEIVE_FRAMES_MAX,
             send_small: NETWORK_SEND_FRAMES_MAX,
             // More would not fit into the ring.
@@ -136,6 +148,7 @@ impl Card {
         let plan = plan.fit(memory::free_bytes().saturating_add(self.frames.bytes()));
         self.frames.prepare(&plan)?;
         self.facts.hardware_address = address;
+        self.facts.completes_checksums = rings.has_offloads();
         self.facts.segments_bytes_max = if plan.sends_large {
             SEGMENTS_BYTES_MAX
         } else {
@@ -144,6 +157,7 @@ impl Card {
         self.session = Some(Session {
             progress: (0, host.now.get()),
             host,
+            frame_start: rings.frame_start(),
             rings,
             error: None,
             buffers: VecDeque::with_capacity(plan.receive),
@@ -213,7 +227,7 @@ impl Card {
         {
             session
                 .rings
-                .add_buffer(end, buffer.device_address() + FRAME_START as u64);
+                .add_buffer(end, buffer.device_address() + session.frame_start as u64);
             session.buffers.push_back(buffer);
             end += 1;
         }
@@ -265,7 +279,7 @@ impl Card {
 
 impl Session {
     fn is_full(&self) -> bool {
-        self.send_at - self.sent_to + FRAME_ENTRIES_MAX > SEND_ENTRIES
+        self.send_at - self.sent_to + FRAME_ENTRIES_MAX > self.rings.send_entries()
     }
 
     /// A buffer that the card has skipped would hold up all frames behind it for ever.
@@ -397,7 +411,10 @@ impl NetworkPort for Card {
             if bytes >= ETHERNET_BYTES {
                 self.counters.received_frames += 1;
                 self.counters.received_bytes += bytes as u64;
-                return Some(Frame::new(buffer, FRAME_START..FRAME_START + bytes));
+                return Some(Frame::new(
+                    buffer,
+                    session.frame_start..session.frame_start + bytes,
+                ));
             }
             self.counters.receive_errors += 1;
             self.frames.put(buffer);

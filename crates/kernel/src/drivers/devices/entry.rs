@@ -10,7 +10,8 @@ use crate::drivers::pci::function::{COMMAND_MASTER, COMMAND_MEMORY, COMMAND_NO_L
 use crate::drivers::pci::messages::{Message, MessageTable};
 use crate::drivers::virtio::pci::{CONFIG_MESSAGE, PciTransport, QUEUES_MESSAGE};
 use crate::drivers::virtio::protocol_error::ProtocolError;
-use crate::drivers::virtio::transport::StartError;
+use crate::drivers::virtio::transport::{Linked, StartError};
+use alloc::boxed::Box;
 use core::fmt;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -48,13 +49,15 @@ pub enum Interrupts {
         queues: Message,
     },
     Line(u8),
+    /// An input of the I/O APIC that it has to itself.
+    Edge(u32, Message),
     /// It has no interrupt and is polled.
     Polled,
 }
 
 /// The resources of a device with a driver.
 pub struct Link {
-    pub transport: PciTransport,
+    pub transport: Box<dyn Linked>,
     pub interrupts: Interrupts,
 }
 
@@ -138,7 +141,7 @@ impl Entry {
         };
         transport.set_messages(matches!(interrupts, Interrupts::Messages { .. }));
         self.link = Some(Link {
-            transport,
+            transport: Box::new(transport),
             interrupts,
         });
         Ok(())
@@ -152,13 +155,16 @@ impl Entry {
         platform: &mut dyn Platform,
         is_there: bool,
     ) {
-        if is_there {
+        if is_there && self.function.address.mapped_number().is_none() {
             let off = COMMAND_MASTER | COMMAND_MEMORY;
             self.function.command(config, COMMAND_NO_LINE, off);
         }
         let Some(link) = self.link.take() else {
             return;
         };
+        if let Interrupts::Edge(line, message) = link.interrupts {
+            platform.release_edge(line, message);
+        }
         if let Interrupts::Messages {
             table,
             config: first,
@@ -213,6 +219,7 @@ impl Interrupts {
         match self {
             Self::Messages { .. } => "msi-x",
             Self::Line(_) => "intx",
+            Self::Edge(..) => "line",
             Self::Polled => "polled",
         }
     }

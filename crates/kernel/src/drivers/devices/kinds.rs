@@ -9,14 +9,18 @@ use crate::drivers::virtio::entropy::{self, EntropyDriver};
 use crate::drivers::virtio::gpu::{self, GpuDriver};
 use crate::drivers::virtio::input::{self, InputDriver};
 use crate::drivers::virtio::network::{self, NetworkCard};
-use crate::drivers::{ahci, e1000, nvme, usb, virtio, vmxnet3};
+use crate::drivers::{ahci, e1000, nvme, realtek, usb, virtio, vmxnet3};
 use crate::limits::{DISPLAYS_MAX, ENTROPY_SOURCES_MAX, VIRTIO_CONSOLES_MAX};
 use alloc::boxed::Box;
 
 static CONTROLLERS: &[ControllerKind] = &[
     ahci::KIND,
     e1000::KIND,
+    e1000::IGB,
     nvme::KIND,
+    realtek::RTL8139,
+    realtek::RTL8168,
+    realtek::RTL8169,
     usb::KIND,
     virtio::scsi::KIND,
     vmxnet3::KIND,

@@ -16,7 +16,7 @@ use crate::drivers::pci::enumerate::BusRange;
 use crate::drivers::pci::function::{Function, Header};
 use crate::drivers::virtio::features::{STATUS_GONE, STATUS_NEEDS_RESET};
 use crate::drivers::virtio::protocol_error::ProtocolError;
-use crate::drivers::virtio::transport::{StartError, Transport};
+use crate::drivers::virtio::transport::StartError;
 use crate::limits::{DEVICE_ERRORS_MAX, DRIVERS_MAX, PCI_FUNCTIONS_MAX};
 use alloc::boxed::Box;
 use core::fmt;
@@ -110,16 +110,22 @@ impl Devices {
         self.drivers[driver].entry = Some(index);
         self.entries[index].driver = Some(driver);
         let function = self.entries[index].function;
-        let capabilities = Capabilities::read(self.setup.config.as_ref(), &function);
-        let linked = self.give_addresses(index, &capabilities).and_then(|()| {
-            let config = self.setup.config.as_ref();
-            let platform = self.setup.platform.as_mut();
-            self.entries[index].link(config, platform, &capabilities, (index, name))
-        });
+        let linked = match function.address.mapped_number() {
+            Some(number) => self.link_mapped(index, number, name),
+            None => self.link_on_bus(index, name),
+        };
         match linked {
             Ok(()) => self.tell_to_reset(index, now),
             Err(error) => self.refuse(index, &error, now),
         }
+    }
+
+    fn link_on_bus(&mut self, index: usize, source: &'static str) -> Result<(), StartError> {
+        let function = self.entries[index].function;
+        let capabilities = Capabilities::read(self.setup.config.as_ref(), &function);
+        self.give_addresses(index, &capabilities)?;
+        let (config, platform) = (self.setup.config.as_ref(), self.setup.platform.as_mut());
+        self.entries[index].link(config, platform, &capabilities, (index, source))
     }
 
     /// An idle driver of this type, or a new one.
@@ -238,7 +244,7 @@ impl Devices {
         let (Some(driver), Some(link)) = (entry.driver, &entry.link) else {
             return;
         };
-        let transport = Box::new(link.transport.clone());
+        let transport = link.transport.duplicate();
         let driver = &mut self.drivers[driver].driver;
         // First take back the buffers from before the reset.
         driver.reclaim();
@@ -356,7 +362,8 @@ impl Devices {
                 u8::from(is_in(signals.queues)) | u8::from(is_in(signals.configs)) << 1
             }
             Interrupts::Line(line) if signals.lines & 1 << line == 0 => 0,
-            Interrupts::Line(_) | Interrupts::Polled => link.transport.take_interrupt_cause(),
+            Interrupts::Edge(..) if !is_in(signals.queues) && !is_look => 0,
+            _ => link.transport.take_interrupt_cause(),
         };
         let event = Event {
             has_used: cause & 1 != 0,

@@ -9,6 +9,7 @@ pub mod driver;
 mod entry;
 pub mod kinds;
 mod life;
+mod mapped;
 mod offers;
 pub mod platform;
 mod slots;
@@ -20,6 +21,7 @@ pub mod view;
 use crate::base::fixed;
 use crate::base::log::Level;
 use crate::base::metric::Usage;
+use crate::base::mmio_place::MmioPlace;
 use crate::base::network_port::NetworkPort;
 use crate::base::time::{Duration, Instant};
 use crate::drivers::controller::card::Card;
@@ -70,6 +72,7 @@ pub struct Setup {
     /// Address windows for functions on the first bus without addresses from the firmware.
     pub windows: Windows,
     pub kinds: &'static [VirtioKind],
+    pub mapped: Vec<MmioPlace>,
 }
 
 pub struct Devices {
@@ -148,7 +151,7 @@ impl Devices {
         match &mut self.start {
             Start::Waiting => self.start = Start::Searching,
             Start::Searching => {
-                let mut found = Vec::with_capacity(PCI_FUNCTIONS_MAX);
+                let mut found = self.find_mapped(now);
                 visit_all(
                     self.setup.config.as_ref(),
                     &mut |function| match found.len() < PCI_FUNCTIONS_MAX {
@@ -340,6 +343,7 @@ impl Devices {
                 (Some(Interrupts::Messages { config, queues, .. }), _) => {
                     Some(counts(config) + counts(queues))
                 }
+                (Some(Interrupts::Edge(_, message)), _) => Some(counts(message)),
                 (_, Some(port)) => port.message.as_ref().map(counts),
                 _ => None,
             },

@@ -40,6 +40,11 @@ pub trait Platform: Send {
     fn connect_line(&mut self, irq: u8) -> Option<u8>;
     /// Unmasks a line after its devices were handled.
     fn open_line(&mut self, line: u8);
+    /// Connects a rising edge of an input of the I/O APIC; `None` if there is no such input or no free vector.
+    fn connect_edge(&mut self, _: &'static str, _input: u32, _: Signal) -> Option<Message> {
+        None
+    }
+    fn release_edge(&mut self, _input: u32, _: Message) {}
     /// Takes the pending interrupts.
     fn take_signals(&mut self) -> Signals;
     fn log(&self, now: Instant, level: Level, text: fmt::Arguments<'_>);

@@ -240,6 +240,7 @@ fn rig() -> Rig {
         platform: Box::new(platform),
         windows: Windows::new(),
         kinds: KINDS,
+        mapped: Default::default(),
     };
     let mut devices = Devices::new(setup, NOW);
     let steps = (0..20).take_while(|_| {

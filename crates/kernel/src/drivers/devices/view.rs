@@ -51,7 +51,7 @@ pub struct DeviceView {
     pub is_missed: bool,
     /// When the state last changed.
     pub since: Instant,
-    /// `msi-x`, `message`, `intx` or `polled`; empty without a driver.
+    /// `msi-x`, `message`, `intx`, `line` or `polled`; empty without a driver.
     pub interrupts: &'static str,
     /// The number of interrupts; unknown for INTx lines, which are shared.
     pub interrupts_count: Option<u64>,

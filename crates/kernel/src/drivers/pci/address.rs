@@ -7,6 +7,8 @@ pub struct Address {
     bus: u8,
     /// Device (five bits) and function (three bits).
     number: u8,
+    /// It is a virtio-mmio device, on no bus; `number` counts those.
+    is_mapped: bool,
 }
 
 impl Address {
@@ -21,7 +23,20 @@ impl Address {
         Some(Self {
             bus,
             number: device << 3 | function,
+            is_mapped: false,
         })
+    }
+
+    pub const fn mapped(number: u8) -> Self {
+        Self {
+            bus: u8::MAX,
+            number,
+            is_mapped: true,
+        }
+    }
+
+    pub fn mapped_number(self) -> Option<u8> {
+        self.is_mapped.then_some(self.number)
     }
 
     pub const fn bus(self) -> u8 {
@@ -41,8 +56,11 @@ impl Address {
         (self.bus as usize) << 8 | self.number as usize
     }
 
-    /// Parses `00:1f.2`, the form of `device list`.
+    /// Parses `00:1f.2` or `mmio0`, the forms of `device list`.
     pub fn parse(text: &str) -> Option<Self> {
+        if let Some(number) = text.strip_prefix("mmio") {
+            return number.parse().ok().map(Self::mapped);
+        }
         let (bus, rest) = text.split_once(':')?;
         let (device, function) = rest.split_once('.')?;
         let is_short = bus.len() <= 2 && device.len() <= 2 && function.len() == 1;
@@ -54,6 +72,9 @@ impl Address {
 
 impl fmt::Display for Address {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.is_mapped {
+            return write!(f, "mmio{}", self.number);
+        }
         let (bus, device, function) = (self.bus, self.device(), self.function());
         write!(f, "{bus:02x}:{device:02x}.{function}")
     }

@@ -28,6 +28,23 @@ pub trait ConfigSpace: Send {
     }
 }
 
+/// Of a machine without PCI.
+pub struct NoBus;
+
+impl ConfigSpace for NoBus {
+    fn last_bus(&self) -> u8 {
+        0
+    }
+
+    fn read_u32(&self, _: Address, _: u8) -> u32 {
+        u32::MAX
+    }
+
+    fn write_u32(&self, _: Address, _: u8, _: u32) {}
+
+    fn write_u16(&self, _: Address, _: u8, _: u16) {}
+}
+
 /// Memory-mapped configuration space, ECAM (PCI Express 5.0, 7.2.2).
 pub struct Ecam {
     registers: SharedRegisters,

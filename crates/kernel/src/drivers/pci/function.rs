@@ -35,7 +35,7 @@ pub struct Function {
     pub interface: u8,
     pub header: Header,
     pub has_more_functions: bool,
-    /// The device type of transitional virtio devices; not read from others.
+    /// For transitional virtio devices, their type.
     pub subsystem: u16,
 }
 
@@ -56,7 +56,7 @@ impl Function {
             other => Header::Other(other),
         };
         let subsystem = match kind {
-            Header::Device if vendor == VIRTIO => config.read_u16(address, SUBSYSTEM + 2),
+            Header::Device => config.read_u16(address, SUBSYSTEM + 2),
             _ => 0,
         };
         Some(Self {
@@ -70,6 +70,21 @@ impl Function {
             has_more_functions: header & 0x80 != 0,
             subsystem,
         })
+    }
+
+    /// Stands for a virtio-mmio device in the device table. It has no configuration space.
+    pub const fn mapped(number: u8, kind: u16) -> Self {
+        Self {
+            address: Address::mapped(number),
+            vendor: VIRTIO,
+            device: 0x1040 + kind,
+            class: u8::MAX,
+            subclass: 0,
+            interface: 0,
+            header: Header::Device,
+            has_more_functions: false,
+            subsystem: 0,
+        }
     }
 
     /// The virtio device ID, if it is one (virtio 1.2, 4.1.2).

@@ -227,6 +227,10 @@ impl FakeTransport {
 }
 
 impl Transport for FakeTransport {
+    fn duplicate(&self) -> Box<dyn Transport> {
+        self.0.transport()
+    }
+
     fn kind(&self) -> u16 {
         self.0.state().kind
     }

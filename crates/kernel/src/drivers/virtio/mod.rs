@@ -13,6 +13,7 @@ pub mod features;
 mod fuzz;
 pub mod gpu;
 pub mod input;
+pub mod mmio;
 pub mod negotiation;
 pub mod network;
 pub mod pci;

@@ -1,7 +1,7 @@
 //! Virtio over PCI (virtio 1.2, 4.1): registers are located by capabilities.
 
 use super::protocol_error::ProtocolError;
-use super::transport::{QueuePlaces, StartError, Transport};
+use super::transport::{Linked, QueuePlaces, StartError, Transport};
 use crate::base::fixed::Vec;
 use crate::base::registers::Registers;
 use crate::drivers::pci::bars::Bars;
@@ -9,6 +9,7 @@ use crate::drivers::pci::capabilities::{Capabilities, VENDOR};
 use crate::drivers::pci::config::SharedRegisters;
 use crate::drivers::pci::function::Function;
 use crate::drivers::pci::messages::Map;
+use alloc::boxed::Box;
 
 const COMMON: u8 = 1;
 const NOTIFY: u8 = 2;
@@ -61,8 +62,8 @@ pub struct PciTransport {
     interrupt: Region,
     device: Option<Region>,
     has_messages: bool,
-    /// The offset in `notify` of each queue's notification register.
-    places: Vec<usize, QUEUES_MAX>,
+    /// The queues that are set up, each with the offset of its register in `notify`.
+    places: Vec<(u16, usize), QUEUES_MAX>,
 }
 
 /// A virtio capability, not validated yet.
@@ -107,12 +108,6 @@ impl PciTransport {
     /// Sets whether the device uses the two MSI-X entries above.
     pub const fn set_messages(&mut self, has_messages: bool) {
         self.has_messages = has_messages;
-    }
-
-    /// Reads and acknowledges the interrupt status: bit 0 for a queue, bit 1 for the
-    /// configuration.
-    pub fn take_interrupt_cause(&self) -> u8 {
-        self.interrupt.registers.read_u8(0)
     }
 
     fn common(&self) -> &dyn Registers {
@@ -172,6 +167,12 @@ fn region(
     Ok(Region { registers, bytes })
 }
 
+impl Linked for PciTransport {
+    fn take_interrupt_cause(&self) -> u8 {
+        self.interrupt.registers.read_u8(0)
+    }
+}
+
 impl Transport for PciTransport {
     fn kind(&self) -> u16 {
         self.kind
@@ -214,10 +215,6 @@ impl Transport for PciTransport {
     }
 
     fn start_queue(&mut self, queue: u16, places: &QueuePlaces) -> Result<(), StartError> {
-        let index = usize::from(queue);
-        if index >= QUEUES_MAX {
-            return Err(StartError::NoQueue(queue));
-        }
         let (common, message) = (self.common.registers.clone(), self.message(QUEUES_MESSAGE));
         if self.places.is_empty() {
             common.write_u16(CONFIG_VECTOR, self.message(CONFIG_MESSAGE));
@@ -240,16 +237,21 @@ impl Transport for PciTransport {
                 value: step as u64,
             }));
         }
-        while self.places.len() <= index && self.places.push(usize::MAX).is_ok() {}
-        self.places[index] = place;
+        self.places.retain(|it| it.0 != queue);
+        let kept = self.places.push((queue, place));
+        kept.map_err(|_| StartError::NoQueue(queue))?;
         common.write_u16(QUEUE_ENABLE, 1);
         Ok(())
     }
 
     fn notify(&mut self, queue: u16) {
-        if let Some(place) = self.places.get(usize::from(queue)) {
+        if let Some((_, place)) = self.places.iter().find(|it| it.0 == queue) {
             self.notify.registers.write_u16(*place, queue);
         }
+    }
+
+    fn duplicate(&self) -> Box<dyn Transport> {
+        Box::new(self.clone())
     }
 
     fn config_bytes(&self) -> usize {

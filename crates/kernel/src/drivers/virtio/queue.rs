@@ -264,9 +264,18 @@ impl Queue {
 
     /// Publishes, and notifies the device if it wants that.
     pub fn flush(&mut self, transport: &mut dyn Transport) {
+        self.flush_as(transport, [self.index]);
+    }
+
+    /// If the device wants a notification, it gets one for each of these queues.
+    pub fn flush_as(
+        &mut self,
+        transport: &mut dyn Transport,
+        queues: impl IntoIterator<Item = u16>,
+    ) {
         if self.publish() {
             self.counts.notifications += 1;
-            transport.notify(self.index);
+            queues.into_iter().for_each(|it| transport.notify(it));
         }
     }
 

@@ -2,6 +2,7 @@
 
 use super::protocol_error::ProtocolError;
 use crate::memory::MemoryError;
+use alloc::boxed::Box;
 use core::fmt;
 
 /// The addresses of the three parts of a queue.
@@ -30,6 +31,8 @@ pub trait Transport: Send {
     fn start_queue(&mut self, queue: u16, places: &QueuePlaces) -> Result<(), StartError>;
     /// Notifies the device about a queue, which must have been set up.
     fn notify(&mut self, queue: u16);
+    /// Another handle, which can notify the queues that are set up by now.
+    fn duplicate(&self) -> Box<dyn Transport>;
     /// The size of the device-specific configuration.
     fn config_bytes(&self) -> usize;
     /// Reads a byte of the configuration; all ones beyond its end.
@@ -40,6 +43,13 @@ pub trait Transport: Send {
     fn write_config_u32(&mut self, offset: usize, value: u32);
     /// Incremented whenever the configuration changes.
     fn config_generation(&mut self) -> u8;
+}
+
+/// A transport as the device table has it.
+pub trait Linked: Transport {
+    /// Reads and acknowledges the interrupt status: bit 0 for a queue, bit 1 for the
+    /// configuration.
+    fn take_interrupt_cause(&self) -> u8;
 }
 
 /// Why a device could not be started.

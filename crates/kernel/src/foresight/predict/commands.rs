@@ -23,19 +23,26 @@ pub const ROWS: Rows = &[command(
         "forecast" [RESOURCE] "show forecasts for one minute and two hours ahead", LOOK, look(forecast);
         "accuracy" [RESOURCE] "show the error of every model", LOOK, look(accuracy);
         "anomalies" [] "list samples that were far from their forecast", LOOK, look(anomalies);
-        "reserve" [POLICY] "keep memory and connections free for forecast growth", ADMINISTER, change(reserve);
+        "reserve" [POLICY] "keep memory, connections and CPU free for forecast growth", ADMINISTER, change(reserve);
     },
 )];
 
 fn status(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
     let foresight = Foresight::of(around)?;
-    let [bytes, connections] = foresight.reserves();
+    let [bytes, connections, cpu_percent] = foresight.reserves();
     report
         .fields("forecasts")
         .counters(&foresight.predictor.counters)
         .text("reserve", Reserve::NAMES[foresight.reserve as usize])
         .count("reserved_memory_bytes", bytes)
-        .count("reserved_connections", connections);
+        .count("reserved_connections", connections)
+        .value(
+            "reserved_cpu_ratio",
+            Value::Ratio {
+                of: cpu_percent,
+                to: 100,
+            },
+        );
     Ok(())
 }
 

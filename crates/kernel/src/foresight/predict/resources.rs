@@ -29,6 +29,7 @@ pub struct Resource {
 pub const MEMORY: usize = 0;
 pub const CONNECTIONS: usize = 1;
 const JOBS: usize = 2;
+pub const CONTAINER_CPU: usize = 9;
 const KIB: u64 = 1 << 10;
 
 macro_rules! resources {

@@ -8,12 +8,14 @@ use crate::drivers::devices::view::DeviceView;
 use crate::drivers::pci::address::Address;
 use crate::memory::control::control;
 use crate::mesh::gateway::Gateway;
+use crate::net::network::Network;
 use crate::outbound::Outbound;
 use crate::storage::Storage;
 use crate::subsystem::{Around, Cx, Failure};
 use crate::workloads::containers::{Containers, ProgramUse};
 use crate::workloads::name::Name;
 use crate::workloads::reclaim;
+use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 pub const LIMIT: Duration = Duration::from_secs(60);
@@ -25,7 +27,7 @@ const THROTTLE_CHECK: Duration = Duration::from_millis(500);
 pub const fn takes_target(strategy: Strategy) -> bool {
     matches!(
         strategy,
-        ShedLoad | RestartContainer | ResetNetwork | ResetDisplay | RestartDriver
+        ShedLoad | RestartContainer | ResetNetwork | ResetDisplay | RestartSubsystem
     )
 }
 
@@ -33,7 +35,7 @@ pub const fn takes_target(strategy: Strategy) -> bool {
 pub fn availability(strategy: Strategy, around: &Around) -> Result<(), &'static str> {
     match strategy {
         Defragment => control().map(drop),
-        ResetNetwork | ResetDisplay | RestartDriver => {
+        ResetNetwork | ResetDisplay => {
             let is_there = !devices(strategy, "", around).is_empty();
             is_there
                 .then_some(())
@@ -62,10 +64,16 @@ pub fn check(strategy: Strategy, target: &str, around: &Around) -> Result<(), &'
             Some(it) if it.is_scheduled => "the cluster manages this container; use schedule move",
             Some(_) => return Ok(()),
         },
-        RestartDriver if target.is_empty() => "name a disk; see disk list",
-        ResetNetwork | ResetDisplay | RestartDriver
-            if devices(strategy, target, around).is_empty() =>
-        {
+        RestartSubsystem => match around.find_service(target) {
+            Some((_, port)) if is_listening(around, port) => return Ok(()),
+            Some(_) => "this service is off, so there is nothing to restart",
+            None if target.is_empty() => "name web, ssh or a disk; see disk list",
+            None if devices(strategy, target, around).is_empty() => {
+                "no such service or disk; name web, ssh or one from disk list"
+            }
+            None => return Ok(()),
+        },
+        ResetNetwork | ResetDisplay if devices(strategy, target, around).is_empty() => {
             "no such device can be reset; see device list"
         }
         CleanStorage if containers.unused_images() == 0 => "no unused images",
@@ -91,7 +99,12 @@ pub async fn run(cx: &mut Cx, strategy: Strategy, target: &str) -> Result<(), Fa
             };
             verify(cx, is_still, "the container has not paused").await
         }
-        ResetNetwork | ResetDisplay | RestartDriver => reset(cx, strategy, target).await,
+        ResetNetwork | ResetDisplay | RestartSubsystem => {
+            match cx.with(|around, _| around.find_service(target)) {
+                Some(service) => restart_service(cx, service).await,
+                None => reset(cx, strategy, target).await,
+            }
+        }
         CleanStorage => {
             let free = |around: &Around| around.get::<Storage>().files.measured()?.free_bytes();
             let before = cx.with(|around, _| free(around));
@@ -218,6 +231,30 @@ fn devices(strategy: Strategy, target: &str, around: &Around) -> Vec<Address> {
         .filter(is_meant)
         .map(|it| it.address)
         .collect()
+}
+
+/// What a strategy acts on: its target, or the devices that it resets without one.
+pub fn subjects(strategy: Strategy, target: &str, around: &Around) -> String {
+    if !target.is_empty() || !matches!(strategy, ResetNetwork | ResetDisplay) {
+        return target.into();
+    }
+    let addresses = devices(strategy, target, around);
+    let names: Vec<_> = addresses.iter().map(Address::to_string).collect();
+    names.join(",")
+}
+
+fn is_listening(around: &Around, port: u16) -> bool {
+    let mut listeners = around.get::<Network>().tcp().listeners();
+    listeners.any(|it| it.port == port)
+}
+
+/// One that does not let its clients go in time is replaced all the same.
+async fn restart_service(cx: &mut Cx, (place, port): (usize, u16)) -> Result<(), Failure> {
+    cx.with(|around, _| around.retire(place));
+    cx.until(|around| around.is_at_rest(place)).await;
+    cx.with(|around, _| around.renew(place));
+    let is_back = |around: &Around| is_listening(around, port);
+    verify(cx, is_back, "it does not listen again; see the log").await
 }
 
 async fn reset(cx: &mut Cx, strategy: Strategy, target: &str) -> Result<(), Failure> {

@@ -19,7 +19,7 @@ pub const ROWS: Rows = &[command(
     "recover",
     "act on health warnings",
     "No strategy runs by itself until it is enabled. STRATEGIES is off, or names separated by commas; safe stands for \
-     defragment, flush-caches, throttle and degrade. A TARGET is a container, a disk or a card.",
+     defragment, flush-caches, throttle and degrade. A TARGET is a container, a disk, a card, web or ssh.",
     actions! {
         "status" [] "show active warnings and recovery actions", LOOK, look(status);
         "strategies" [] "list the strategies, and whether this machine can run them", LOOK, look(strategies);
@@ -28,7 +28,7 @@ pub const ROWS: Rows = &[command(
             ADMINISTER_TO_FILE, change(run);
         "auto" [required("STRATEGIES", Word::Text)] "choose the strategies that run by themselves",
             ADMINISTER_TO_FILE, change(auto);
-        "undo" [] "end throttle, degrade and shed-load", ADMINISTER, change(undo);
+        "undo" [] "lift the limits that recovery has put on containers", ADMINISTER, change(undo);
     },
 )];
 
@@ -70,7 +70,7 @@ fn status(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Fail
     for it in &recovery.troubles {
         let state = match health.warnings().any(|watch| watch.key == it.key) {
             false => "cleared",
-            true if it.is_given_up => "needs a person",
+            true if it.is_given_up => "gave up",
             true => "active",
         };
         let remedies = listed(remedies(it.key.signal).iter().copied());
@@ -131,6 +131,7 @@ fn run(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Fai
     }
     actions::check(strategy, &target, around)?;
     let began = around.now();
+    let subjects = actions::subjects(strategy, &target, around);
     let effect = if strategy == Strategy::Degrade {
         "set"
     } else {
@@ -159,10 +160,11 @@ fn run(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Fai
                 Some((_, Outcome::Failed(why))) => return Err(why.into()),
                 Some((took, _)) => {
                     cx.show(|report| {
-                        report
-                            .fields("action")
-                            .text("effect", effect)
-                            .value("took_ns", took);
+                        let mut fields = report.fields("action");
+                        if !subjects.is_empty() {
+                            fields.text("target", &subjects);
+                        }
+                        fields.text("effect", effect).value("took_ns", took);
                     });
                     return Ok(());
                 }

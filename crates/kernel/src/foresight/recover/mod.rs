@@ -194,13 +194,13 @@ impl Recovery {
         let possible = possible.filter_map(|place| Some((place, aim(all[place], watch)?)));
         let (last, usual): (Vec<_>, Vec<_>) =
             possible.partition(|(place, _)| all[*place].ends_the_node());
-        let choices = match trouble.attempts < ATTEMPTS_MAX && !usual.is_empty() {
-            true => usual,
-            false if is_emergency => last,
-            false => Vec::new(),
-        };
+        // An emergency does not wait for the cool-down of another strategy.
+        let usual = usual
+            .into_iter()
+            .filter(|_| trouble.attempts < ATTEMPTS_MAX);
+        let mut choices = usual.chain(last.into_iter().filter(|_| is_emergency));
         let is_ready = |(place, target): &(usize, Name)| self.is_cool(now, all[*place], target);
-        let choice = choices.into_iter().find(is_ready);
+        let choice = choices.find(is_ready);
         let trouble = &mut self.troubles[index];
         let Some((place, target)) = choice else {
             let is_over = trouble.attempts >= ATTEMPTS_MAX && !trouble.is_given_up;

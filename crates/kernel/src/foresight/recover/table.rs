@@ -19,7 +19,7 @@ pub const fn remedies(signal: Signal) -> &'static [Strategy] {
         Signal::SlowTicks | Signal::MissedDeadlines => &[Throttle, ShedLoad, Degrade],
         Signal::Heat => &[Throttle, ShedLoad, Shutdown],
         Signal::FileSpace => &[CleanStorage],
-        Signal::DiskLatency | Signal::DiskErrors | Signal::DiskStall => &[RestartDriver],
+        Signal::DiskLatency | Signal::DiskErrors | Signal::DiskStall => &[RestartSubsystem],
         Signal::Retransmits | Signal::Link => &[ResetNetwork],
         Signal::Connections => &[FlushCaches, Degrade],
         Signal::Display => &[ResetDisplay],
@@ -33,7 +33,7 @@ pub const fn cool_down(strategy: Strategy) -> Duration {
     Duration::from_secs(match strategy {
         Throttle | Degrade | ShedLoad | Shutdown => 30,
         FlushCaches | ResetDisplay | RestartContainer | CleanStorage => 60,
-        ResetNetwork | RestartDriver => 120,
+        ResetNetwork | RestartSubsystem => 120,
         Defragment | Reboot => 600,
     })
 }
@@ -47,7 +47,7 @@ pub const fn effect(strategy: Strategy) -> &'static str {
         ShedLoad => "pauses a container",
         ResetNetwork => "resets network cards",
         ResetDisplay => "resets the virtual display",
-        RestartDriver => "restarts a disk's driver and keeps its queue",
+        RestartSubsystem => "restarts a disk's driver, web or ssh",
         CleanStorage => "deletes images that no container uses",
         RestartContainer => "restarts a container",
         Reboot => "reboots the node",

@@ -76,7 +76,7 @@ rows! {
     heat_ends_with_a_shutdown: Heat, "all" => "throttle shed-load throttle shutdown";
     full_files_are_cleaned: FileSpace, "all" => "clean-storage clean-storage clean-storage person";
     a_bad_disk_gets_a_new_driver: DiskLatency DiskErrors DiskStall, "all" =>
-        "restart-driver restart-driver restart-driver person";
+        "restart-subsystem restart-subsystem restart-subsystem person";
     a_bad_link_is_reset: Retransmits Link, "all" => "reset-network reset-network reset-network person";
     idle_connections_make_room: Connections, "all" => "flush-caches degrade flush-caches person";
     a_failed_display_is_reset: Display, "all" => "reset-display reset-display reset-display person";
@@ -109,6 +109,13 @@ fn attempts_keep_their_cool_down_and_a_young_node_does_not_reboot() {
         [0, 120, 240, 270]
     );
     assert_eq!(seconds(decided(Memory, "reboot", 1000, |_| 100).0), [600]);
+}
+
+#[test]
+fn an_emergency_does_not_wait_for_the_cool_down_of_another_strategy() {
+    let full_late = |second| if second < 700 { 0 } else { 100 };
+    let (seen, _) = decided(Memory, "defragment,reboot", 3000, full_late);
+    assert_eq!(seen, [(705, "defragment".into()), (735, "reboot".into())]);
 }
 
 #[test]

@@ -87,14 +87,34 @@ impl<'a> Buddy<'a> {
         Some(index * 64 + starts.trailing_zeros() as usize)
     }
 
-    /// The highest free unit.
-    pub fn highest(&self) -> Option<usize> {
-        let mut node = 1;
+    /// The highest free unit before `end`.
+    pub fn highest_before(&self, end: usize) -> Option<usize> {
+        let last = end.min(self.words.len() * 64).checked_sub(1)?;
+        let below = self.words[last / 64] & u64::MAX >> (63 - last % 64);
+        if let Some(bit) = below.checked_ilog2() {
+            return Some(last / 64 * 64 + bit as usize);
+        }
+        // Up to the nearest subtree on the left that has a free unit, and down its right side.
+        let mut node = self.words.len() + last / 64;
+        while node > 1 && (node.is_multiple_of(2) || self.tree[node - 1] == 0) {
+            node /= 2;
+        }
+        node = Some(node - 1).filter(|it| *it > 0)?;
         while node < self.words.len() {
             node = 2 * node + usize::from(self.tree[2 * node + 1] != 0);
         }
         let index = node - self.words.len();
         Some(index * 64 + self.words[index].checked_ilog2()? as usize)
+    }
+
+    /// How many of these units are free, as far as they fill whole words.
+    pub fn free_among(&self, units: Range<usize>) -> usize {
+        let words = self
+            .words
+            .iter()
+            .take(units.end / 64)
+            .skip(units.start.div_ceil(64));
+        words.map(|it| it.count_ones() as usize).sum()
     }
 
     /// The lowest free run of any alignment. This takes linear time.

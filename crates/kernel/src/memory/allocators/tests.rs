@@ -90,7 +90,12 @@ fn the_buddy_tree_finds_what_a_linear_search_finds() {
             buddy.lowest_run(wanted),
             model.windows(wanted).position(all)
         );
-        assert_eq!(buddy.highest(), model.iter().rposition(|it| *it));
+        for end in [start, UNITS] {
+            assert_eq!(
+                buddy.highest_before(end),
+                model[..end].iter().rposition(|it| *it)
+            );
+        }
         assert_eq!(
             buddy.count(128),
             model.chunks_exact(128).filter(|it| all(it)).count()

@@ -77,7 +77,11 @@ pub mod source {
     }
 
     pub fn take() -> Option<u64> {
-        with(|memory| memory.frames.allocate_reserved())?
+        with(|memory| {
+            memory
+                .frames
+                .allocate_reserved(crate::memory::cores::index())
+        })?
     }
 
     pub fn take_above(physical: u64) -> Option<u64> {

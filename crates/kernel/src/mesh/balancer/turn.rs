@@ -59,6 +59,10 @@ impl Subsystem for Balancers {
         Balancers::next_deadline(self)
     }
 
+    fn is_at_rest(&self, _: &Around) -> bool {
+        self.is_idle()
+    }
+
     fn visit_usages(&self, _: &Around, visit: &mut dyn FnMut(&Usage)) {
         visit(&usage!(
             BALANCERS_MAX, used: self.all.len(), high_water: self.high_water, refused: self.refused

@@ -30,6 +30,11 @@ pub const ENTRY: Entry = Entry {
 const IDLE_TIME: Duration = Duration::from_secs(60);
 
 impl Gateway {
+    fn is_unused(&self) -> bool {
+        let has_http2 = self.http2.next_deadline().is_some();
+        !self.is_open && self.sessions.len() == 0 && self.idle.len() == 0 && !has_http2
+    }
+
     /// Learns what has changed in the store. While that cannot be read, all stays as it was.
     fn learn(&mut self, around: &Around) {
         let Some((version, hash)) = around.get::<Database>().hash(SERVICES) else {
@@ -127,8 +132,7 @@ impl Subsystem for Gateway {
     fn step(&mut self, around: &mut Around) {
         self.learn(around);
         self.maybe_open(around);
-        let has_http2 = self.http2.next_deadline().is_some();
-        if !self.is_open && self.sessions.len() == 0 && self.idle.len() == 0 && !has_http2 {
+        if self.is_unused() {
             return;
         }
         let now = around.now();
@@ -146,6 +150,10 @@ impl Subsystem for Gateway {
 
     fn next_deadline(&self, _: &Around) -> Option<Instant> {
         Gateway::next_deadline(self)
+    }
+
+    fn is_at_rest(&self, _: &Around) -> bool {
+        self.is_unused()
     }
 
     fn visit_usages(&self, _: &Around, visit: &mut dyn FnMut(&Usage)) {

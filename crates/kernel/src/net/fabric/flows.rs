@@ -28,8 +28,13 @@ impl FlowTag {
         hash: 0,
         slot: NO_SLOT,
     };
+
+    pub const fn is_cached(self) -> bool {
+        self.slot != NO_SLOT
+    }
 }
 
+#[derive(Clone)]
 pub struct CachedFlow {
     pub key: FrameKey,
     hash: u32,
@@ -47,7 +52,7 @@ pub struct CachedFlow {
 }
 
 pub struct FlowCache {
-    seed: Hash,
+    pub seed: Hash,
     buckets: Vec<u16>,
     pub all: Vec<CachedFlow>,
     epoch: u64,
@@ -70,6 +75,17 @@ impl FlowCache {
         self.epoch += 1;
     }
 
+    pub const fn epoch(&self) -> u64 {
+        self.epoch
+    }
+
+    /// The verdict if it still holds, without counting a packet.
+    #[inline]
+    pub fn verdict(&self, now: Instant, tag: FlowTag) -> Option<&FlowVerdict> {
+        let flow = self.all.get(usize::from(tag.slot))?;
+        (flow.epoch == self.epoch && now < flow.until).then_some(&flow.verdict)
+    }
+
     #[inline]
     pub fn find(&self, key: &FrameKey) -> FlowTag {
         let hash = key.hash(self.seed);
@@ -89,7 +105,7 @@ impl FlowCache {
         flow.packets += 1;
         flow.bytes += bytes as u64;
         flow.seen_at = now;
-        (flow.epoch == self.epoch && now < flow.until).then_some(&flow.verdict)
+        self.verdict(now, tag)
     }
 
     #[inline]
@@ -105,7 +121,7 @@ impl FlowCache {
         }
     }
 
-    /// Keeps the verdict about a packet of so many bytes, if there is room.
+    /// Keeps the verdict about a packet of so many bytes, if there is room; 0 counts no packet.
     pub fn remember(
         &mut self,
         now: Instant,
@@ -134,7 +150,7 @@ impl FlowCache {
             epoch: self.epoch,
             until,
             seen_at: now,
-            packets: 1,
+            packets: u64::from(bytes > 0),
             bytes: bytes as u64,
             sent: 0,
             took: Duration::ZERO,

@@ -34,6 +34,7 @@ enum Setting {
     Queues(Pace, Discipline, Box<[(u8, Pace); LANES]>),
     Polled,
     Route(String),
+    Cores(u8),
 }
 
 impl Network {
@@ -73,7 +74,16 @@ impl Network {
                 Setting::Route(self.saved_name(*other)?),
             ))
         });
-        saved.put(LIST, networks.chain(queues).chain(polled).chain(routes));
+        let cores = fabric.cores.len() as u8;
+        let cores = (cores > 0).then(|| ("netio dedicate".into(), Setting::Cores(cores)));
+        saved.put(
+            LIST,
+            networks
+                .chain(queues)
+                .chain(polled)
+                .chain(routes)
+                .chain(cores),
+        );
     }
 
     pub(in crate::net) fn restore_fabric(&mut self, around: &mut Around, saved: &Saved) {
@@ -89,10 +99,13 @@ impl Network {
                 if let Setting::Network { plan, .. } = &mut setting {
                     plan.node = around.boot().config.cluster.node;
                 }
-                let restored = self.change_fabric(around, |path| path.restore(&name, setting));
-                restored
-                    .flatten()
-                    .map_err(|why| alloc::format!("{name}: {why}"))
+                let restored = match setting {
+                    Setting::Cores(count) => self.dedicate_cores(around, count.into()),
+                    _ => self
+                        .change_fabric(around, |path| path.restore(&name, setting))
+                        .flatten(),
+                };
+                restored.map_err(|why| alloc::format!("{name}: {why}"))
             },
         );
     }
@@ -184,6 +197,8 @@ impl Path<'_> {
                 }
             }
             Setting::Polled => fabric.cards[fabric.card(name).ok_or(NO_CARD)?].is_polled = true,
+            // Starting threads needs the machine; see `restore_fabric`.
+            Setting::Cores(_) => {}
             Setting::Route(other) => {
                 let find = |name: &str| {
                     let mut all = self.inlet.out.stack.interfaces.iter();

@@ -13,6 +13,7 @@ mod codel;
 pub(super) mod commands;
 mod connections;
 mod containers;
+mod cores;
 mod decide;
 mod egress;
 mod flows;
@@ -31,6 +32,7 @@ mod rewrite;
 mod router;
 mod services;
 mod setup;
+mod shortcut;
 mod spanning_tree;
 mod switch;
 pub mod tunnel;
@@ -118,6 +120,9 @@ pub struct Fabric {
     switches: Vec<Switch>,
     cards: [Card; CARDS],
     store: PacketStore,
+    cores: Vec<cores::ForwardingCore>,
+    /// The epoch of the flow cache that the cores know.
+    cores_epoch: u64,
     flows: FlowCache,
     connections: Connections,
     forwards: Vec<PortForward>,
@@ -134,7 +139,7 @@ pub struct Fabric {
     /// For the latency of flows, and the end of a turn.
     clock: Clock,
     firewall_version: u64,
-    /// Is there a network, or a card that is shaped or polled?
+    /// Is there a network, a forwarding core, or a card that is shaped or polled?
     is_configured: bool,
     /// Settings or links have changed, and `Path::settle` has not run yet.
     is_changed: bool,
@@ -157,6 +162,8 @@ impl Fabric {
             switches: Vec::new(),
             cards: Default::default(),
             store: PacketStore::new(),
+            cores: Vec::new(),
+            cores_epoch: 0,
             flows: FlowCache::new(Hash::new(seed)),
             connections: Connections::new(connections_max),
             forwards: Vec::new(),

@@ -29,6 +29,7 @@ impl Path<'_> {
         let is_polled = self.fabric.cards.iter().any(|it| it.is_polled);
         self.fabric.has_more = false;
         let mut taken = 0;
+        (0..self.fabric.cores.len()).for_each(|it| self.help_core(it));
         for _ in 0..ROUNDS_MAX {
             let most = (0..CARDS)
                 .map(|card| self.receive_batch(card))
@@ -41,7 +42,9 @@ impl Path<'_> {
             }
             taken += most;
             self.now = (self.fabric.clock)();
-            if self.now >= until || self.fabric.has_more && taken >= FRAMES_A_TICK_MAX {
+            let is_enough =
+                taken >= FRAMES_A_TICK_MAX || self.inlet.out.stack.udp.needs_reading(taken);
+            if self.now >= until || self.fabric.has_more && is_enough {
                 break;
             }
         }
@@ -114,16 +117,25 @@ impl Path<'_> {
                 _ => self.lose(from, packet, loss),
             };
         }
-        packet.label.flow = self.fabric.flows.find(&headers.key);
-        let verdict =
-            match self
-                .fabric
-                .flows
-                .on_packet(self.now, packet.label.flow, packet.frame.len())
-            {
-                Some(verdict) if !headers.is_notable => *verdict,
-                _ => self.decide(&headers, &mut packet),
-            };
+        let verdict = self.look_up(&headers, &mut packet);
+        self.follow(&verdict, &headers, packet);
+    }
+
+    #[inline]
+    pub fn look_up(&mut self, headers: &Headers, packet: &mut Packet) -> FlowVerdict {
+        let flows = &mut self.fabric.flows;
+        packet.label.flow = flows.find(&headers.key);
+        match flows.on_packet(self.now, packet.label.flow, packet.frame.len()) {
+            Some(verdict) if !headers.is_notable => *verdict,
+            _ => self.decide(headers, packet),
+        }
+    }
+
+    #[inline]
+    pub fn follow(&mut self, verdict: &FlowVerdict, headers: &Headers, mut packet: Packet) {
+        let (origin, from) = (headers.key.origin, headers.key.origin.index());
+        let port = &self.fabric.ports[from];
+        let watched = port.network.filter(|_| port.is_watched);
         packet.label.lane = verdict.lane;
         if verdict.is_shared
             && let Some(copy) = self.copy(&packet)
@@ -135,7 +147,7 @@ impl Path<'_> {
         }
         match verdict.vlan != 0 && self.is_over_limit(watched, from, &packet) {
             true => self.lose(from, packet, Loss::Limit),
-            false => self.carry_out(&verdict, &headers, packet),
+            false => self.carry_out(verdict, headers, packet),
         }
     }
 

@@ -48,7 +48,30 @@ pub struct NextHop {
     pub is_translated: bool,
     mtu: u16,
     /// The network that they enter.
-    network: Option<u8>,
+    pub network: Option<u8>,
+}
+
+impl NextHop {
+    /// Why a packet cannot take it.
+    #[inline]
+    pub fn obstacle(&self, headers: &Headers, packet: &Packet) -> Option<Loss> {
+        if packet.frame.bytes()[headers.ip + TTL] <= 1 {
+            return Some(Loss::HopLimit);
+        }
+        (packet.wire_bytes() > headers.ip + usize::from(self.mtu)).then_some(Loss::TooLarge)
+    }
+
+    #[inline]
+    pub fn rewrite(&self, headers: &Headers, packet: &mut Packet) {
+        let open = packet.frame.pending.open_checksum();
+        let is_open = open.is_some_and(|(start, _)| start == headers.transport);
+        let bytes = packet.frame.bytes_mut();
+        rewrite::set_hardware(bytes, self.from, self.to);
+        rewrite::edit_ipv4(&mut bytes[headers.ip..], TTL, |old| old - 0x100);
+        if self.is_translated {
+            rewrite::translate(&mut bytes[headers.ip..], &self.leaves.1, is_open);
+        }
+    }
 }
 
 pub const fn ipv4(address: IpAddr) -> Option<Ipv4Addr> {
@@ -263,30 +286,15 @@ impl Path<'_> {
         headers: &Headers,
         packet: &mut Packet,
     ) -> Result<(), Loss> {
-        if packet.frame.bytes()[headers.ip + TTL] <= 1 {
-            self.report([TIME_EXCEEDED, 0], 0, headers, packet);
-            return Err(Loss::HopLimit);
+        if let Some(loss) = hop.obstacle(headers, packet) {
+            let (message, mtu) = match loss {
+                Loss::HopLimit => ([TIME_EXCEEDED, 0], 0),
+                _ => ([UNREACHABLE, FRAGMENTATION_NEEDED], hop.mtu),
+            };
+            self.report(message, mtu, headers, packet);
+            return Err(loss);
         }
-        if packet.wire_bytes() > headers.ip + usize::from(hop.mtu) {
-            self.report(
-                [UNREACHABLE, FRAGMENTATION_NEEDED],
-                hop.mtu,
-                headers,
-                packet,
-            );
-            return Err(Loss::TooLarge);
-        }
-        let is_open = packet
-            .frame
-            .pending
-            .open_checksum()
-            .is_some_and(|(start, _)| start == headers.transport);
-        let bytes = packet.frame.bytes_mut();
-        rewrite::set_hardware(bytes, hop.from, hop.to);
-        rewrite::edit_ipv4(&mut bytes[headers.ip..], TTL, |old| old - 0x100);
-        if hop.is_translated {
-            rewrite::translate(&mut bytes[headers.ip..], &hop.leaves.1, is_open);
-        }
+        hop.rewrite(headers, packet);
         let Some(network) = hop.network.map(usize::from) else {
             return Ok(());
         };

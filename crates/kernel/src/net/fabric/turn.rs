@@ -12,6 +12,7 @@ use crate::base::metric::Usage;
 use crate::base::network_port::Offload;
 use crate::base::wall_clock::WallClock;
 use crate::drivers::handlers::DeviceHandlers;
+use crate::limits::FORWARDING_CORES_MAX;
 use crate::net::network::Network;
 use crate::net::ports::Ports;
 use crate::subsystem::Around;
@@ -34,6 +35,7 @@ impl Network {
         };
         path.settle();
         let result = work(&mut path);
+        path.fabric.brief_cores();
         self.fabric = Some(fabric);
         Some(result)
     }
@@ -228,6 +230,7 @@ impl Network {
                 .used(fabric.connections.all.len() as u64)
                 .refused(lost(Loss::ConnectionsFull)),
         );
+        visit(&usage!(FORWARDING_CORES_MAX, used: fabric.cores.len()));
         visit(&usage!(PORT_FORWARDS_MAX, used: fabric.forwards.len()));
         visit(&usage!(OVERLAY_PEERS_MAX, used: peers.unwrap_or(0)));
     }

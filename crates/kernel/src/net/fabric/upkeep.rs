@@ -28,6 +28,7 @@ impl Path<'_> {
         });
         let has_networks = fabric.networks().next().is_some();
         fabric.is_configured = has_networks
+            || !fabric.cores.is_empty()
             || junction.is_switched.contains(&true)
             || fabric.cards.iter().any(|it| it.is_polled);
         if !has_networks {
@@ -48,6 +49,10 @@ impl Path<'_> {
             };
             self.fabric.lendable[index] = card.receive_buffers() * 7 / 8;
             card.set_polled(self.fabric.cards[index].is_polled);
+            let pairs = card.spread(self.fabric.cores.len());
+            for (core, pair) in self.fabric.cores.iter().zip(pairs) {
+                core.give(index, pair);
+            }
         }
     }
 
@@ -140,6 +145,7 @@ impl Path<'_> {
     pub(super) fn sweep(&mut self) {
         let (fabric, now) = (&mut *self.fabric, self.now);
         fabric.sweep_at = now + SWEEP_EVERY;
+        fabric.count_cores();
         fabric.connections.close_all(|_, it| it.expires <= now);
         for switch in &mut fabric.switches {
             switch

@@ -142,6 +142,10 @@ impl Client {
         }
     }
 
+    pub const fn is_asking(&self) -> bool {
+        !matches!(self.phase, Phase::Resting)
+    }
+
     pub fn step(&mut self, around: &mut Around<'_>) -> Option<Sample> {
         if let Phase::Resting = self.phase {
             self.maybe_begin(around);

@@ -45,6 +45,10 @@ impl TimeKeeper {
         self.client.next_deadline()
     }
 
+    pub const fn is_asking(&self) -> bool {
+        self.client.is_asking()
+    }
+
     pub const fn clock(&self) -> &WallClock {
         &self.clock
     }

@@ -49,6 +49,7 @@ pub struct Listeners {
     slots: Box<[Slot]>,
     links: Links,
     refused: u64,
+    pub has_newcomer: bool,
 }
 
 impl Listeners {
@@ -61,6 +62,7 @@ impl Listeners {
             slots: slots.collect(),
             links: Links::new(connections),
             refused: 0,
+            has_newcomer: false,
         }
     }
 
@@ -112,6 +114,7 @@ impl Listeners {
         let slot = self.slots.get_mut(usize::from(listener));
         if let Some(listener) = slot.and_then(|slot| slot.listener.as_mut()) {
             self.links.append(&mut listener.waiting, connection);
+            self.has_newcomer = true;
         }
     }
 

@@ -226,6 +226,11 @@ impl Tcp {
         })
     }
 
+    /// Has a connection become ready to be accepted since the last call?
+    pub fn take_newcomer(&mut self) -> bool {
+        core::mem::take(&mut self.listeners.has_newcomer)
+    }
+
     /// Silent clients that the listeners of a port have let go.
     pub fn hung_up(&self, port: u16) -> u64 {
         let listeners = self.listeners().filter(|listener| listener.port == port);

@@ -8,6 +8,7 @@ use super::Tcp;
 use super::connection::{Connection, Standing, State};
 use super::types::{ConnectionId, End, ListenerId};
 use super::view::ConnectionFilter;
+use crate::base::tenant::Tenant;
 use crate::base::time::{Duration, Instant};
 use crate::net::fairness::is_greedy;
 use crate::net::firewall::network_of;
@@ -234,6 +235,14 @@ impl Tcp {
     pub fn kill_client(&mut self, client: IpAddr) {
         self.kill_where(|it| {
             it.standing == Standing::Guest && network_of(it.flow.remote.address) == client
+        });
+    }
+
+    /// Breaks off the connections that clients have opened to a port of the kernel's.
+    pub fn kill_clients_of(&mut self, port: u16) {
+        self.kill_where(|it| {
+            it.standing == Standing::Guest
+                && (it.flow.tenant, it.flow.local.port) == (Tenant::KERNEL, port)
         });
     }
 

@@ -137,6 +137,32 @@ fn a_socket_gets_its_datagram_in_the_frame_in_which_it_came() {
 }
 
 #[test]
+fn a_burst_loses_nothing_if_its_socket_is_read_and_holds_up_nobody_if_it_is_not() {
+    let mut rig = Rig::new();
+    rig.introduce_peer();
+    let socket = rig.outlet().bind_udp(TENANT, None, 7).unwrap();
+    let burst = std::vec![ipv4(PEER_IP, 17, WHOLE, &udp(5000, 7, b"hello")); 200];
+    rig.port.incoming.extend(burst.clone());
+    let mut read = 0;
+    while !rig.port.incoming.is_empty() {
+        rig.tick();
+        while let Some(datagram) = rig.outlet().take_udp(socket) {
+            rig.outlet().release_udp(datagram);
+            read += 1;
+        }
+    }
+    assert_eq!(read, burst.len());
+
+    rig.port.incoming.extend(burst);
+    rig.port
+        .incoming
+        .push_back(ipv4(PEER_IP, 1, WHOLE, &echo(8)));
+    (0..4).for_each(|_| rig.tick());
+    assert_eq!(rig.take_sent().len(), 1);
+    rig.outlet().close_udp(socket);
+}
+
+#[test]
 fn a_full_queue_drops_and_a_closed_socket_gives_all_frames_back() {
     let mut rig = Rig::new();
     rig.introduce_peer();

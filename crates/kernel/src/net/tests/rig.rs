@@ -28,7 +28,7 @@ const FRAME_BYTES: usize = 2048;
 pub struct TestPort {
     facts: PortFacts,
     free: Vec<&'static mut [u8]>,
-    incoming: VecDeque<Vec<u8>>,
+    pub incoming: VecDeque<Vec<u8>>,
     pub sent: Vec<(Vec<u8>, Offload)>,
     pub are_checksums_trusted: bool,
 }

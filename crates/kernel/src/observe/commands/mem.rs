@@ -8,7 +8,10 @@ use crate::memory::allocators::region::STRATEGIES;
 use crate::memory::allocators::trace::Trace;
 use crate::memory::control::control;
 use crate::subsystem::*;
+use alloc::collections::BTreeSet;
+use alloc::string::ToString;
 use alloc::vec::Vec;
+use core::ops::Range;
 
 const BENCH_ALLOCATIONS: usize = 5000;
 const BENCH_LIMIT: Duration = Duration::from_secs(120);
@@ -30,6 +33,7 @@ pub const ROWS: Rows = &[command(
         "status" [] "show what the memory is used for", LOOK, look(status);
         "map" [] "show the physical memory map and the kernel's mappings", LOOK, look(map);
         "pools" [] "show the slabs by the size of their objects", LOOK, look(pools);
+        "numa" [] "show the NUMA nodes, and where pages of workloads came from", LOOK, look(numa);
         "strategies" [] "list the allocation strategies", LOOK, look(strategies);
         "bench" [REGION_MIB] "compare the strategies in a region of that size", ADMINISTER, change(bench);
     },
@@ -101,6 +105,40 @@ fn pools(_: &Call<'_>, _: &Around, report: &mut Report) -> Result<(), Failure> {
             );
         }
     });
+    Ok(())
+}
+
+fn numa(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
+    let view = (control()?.numa)().filter(|it| !it.topology.ranges.is_empty());
+    let view = view.ok_or("this machine has no NUMA nodes")?;
+    let of_ranges = view.topology.ranges.iter().map(|it| it.1);
+    let nodes: BTreeSet<_> = of_ranges
+        .chain(view.nodes.iter().flatten().copied())
+        .collect();
+    let memory = around.memory();
+    // A node's addresses may include slots without memory.
+    let usable_in = |within: Range<u64>| {
+        let usable = memory.ranges.iter().filter(|it| it.kind == "usable");
+        let parts = usable.map(|it| {
+            (it.start + it.bytes)
+                .min(within.end)
+                .saturating_sub(it.start.max(within.start))
+        });
+        parts.sum::<u64>()
+    };
+    let mut table = report.table("nodes", columns![node cores usable_bytes unused_bytes]);
+    for node in nodes {
+        let cores = (0..view.nodes.len()).filter(|core| view.nodes[*core] == Some(node));
+        let cores: Vec<_> = cores.map(|it| it.to_string()).collect();
+        let usable: u64 = view.topology.ranges_of(node).map(usable_in).sum();
+        let unused = view.topology.ranges.iter().zip(&view.unused_bytes);
+        let unused: u64 = unused.filter(|it| it.0.1 == node).map(|it| it.1).sum();
+        table.row(cells! { u64::from(node), &*cores.join(" "), usable, unused });
+    }
+    report
+        .fields("pages of workloads")
+        .count("local", view.local_pages)
+        .count("remote", view.remote_pages);
     Ok(())
 }
 

@@ -62,6 +62,10 @@ impl Subsystem for Exporter {
         deadlines.into_iter().flatten().min()
     }
 
+    fn is_at_rest(&self, around: &Around) -> bool {
+        self.next_deadline(around).is_none()
+    }
+
     fn visit_measurements(&self, _: &Around, visit: &mut Visit<'_>) {
         self.syslog.counters.visit(&[], visit);
         self.spans.counters.visit(&[], visit);

@@ -214,6 +214,10 @@ impl Subsystem for History {
         around.boot().config.is_observed.then_some(self.due)
     }
 
+    fn is_at_rest(&self, _: &Around) -> bool {
+        true
+    }
+
     fn visit_usages(&self, _: &Around, visit: &mut dyn FnMut(&Usage)) {
         let (seconds, tens) = (
             self.seconds.min(HISTORY_SECONDS),

@@ -83,6 +83,10 @@ impl Subsystem for Monitor {
         look.into_iter().chain(self.outlets.next_deadline()).min()
     }
 
+    fn is_at_rest(&self, _: &Around) -> bool {
+        true
+    }
+
     fn visit_usages(&self, _: &Around, visit: &mut dyn FnMut(&Usage)) {
         self.watcher.visit_usages(visit);
         self.outlets.visit_usages(visit);

@@ -75,4 +75,8 @@ impl Subsystem for Optimizer {
         let now = around.now();
         (self.bench.is_running() || self.stays_awake(now)).then_some(now)
     }
+
+    fn is_at_rest(&self, _: &Around) -> bool {
+        self.level < Level::Linger && !self.bench.is_running()
+    }
 }

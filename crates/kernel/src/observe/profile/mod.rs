@@ -259,6 +259,10 @@ impl Subsystem for Profiles {
         running.until.into_iter().chain([running.due]).min()
     }
 
+    fn is_at_rest(&self, _: &Around) -> bool {
+        true
+    }
+
     fn visit_usages(&self, _: &Around, visit: &mut dyn FnMut(&Usage)) {
         visit(&usage!(PROFILES_MAX, used: self.kept.len()).ring());
         let running = self.running.iter().map(|it| it.profile.tree.nodes.len());

@@ -61,10 +61,7 @@ fn status(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Fail
             .map(|it| it.name())
             .collect::<Vec<_>>()
             .join(" ");
-        match signs {
-            [] => table.row(cells! { category, None::<u64>, "not watched: no signal" }),
-            _ => table.row(cells! { category, detected.sum::<u64>(), names.as_str() }),
-        };
+        table.row(cells! { category, detected.sum::<u64>(), names.as_str() });
     }
     let mut table = report.table("in force", columns![number response target ends]);
     for action in &threats.actions {

@@ -159,9 +159,12 @@ impl Threats {
             Deed::MiningProtocol => (Sign::MiningProtocol, Attempt::Times(1)),
         };
         self.count(around, at, (sign, suspect), attempt);
-        if sign == Sign::Guessing {
-            self.count(around, at, (Sign::Spraying, Suspect::Node), attempt);
-        }
+        let of_all = match sign {
+            Sign::Guessing => Sign::Spraying,
+            Sign::PortScan => Sign::SpreadScan,
+            _ => return,
+        };
+        self.count(around, at, (of_all, Suspect::Node), attempt);
     }
 
     fn on_operator(&mut self, at: Instant, suspect: &Suspect, key: Option<u32>) {
@@ -206,7 +209,9 @@ impl Threats {
             let is_over = it.response.is_action() && self.action(it.response, &suspect).is_none();
             it.sign == Some(sign) && it.suspect == suspect && !is_over
         };
-        if recent.any(is_same) {
+        // A single scanner also fills the count of all addresses.
+        let explains = |it: &Event| (sign, it.sign) == (Sign::SpreadScan, Some(Sign::PortScan));
+        if recent.any(|it| is_same(it) || explains(it)) {
             return;
         }
         if sign == Sign::PortScan && self.scans.take(at, SCAN_SECONDS).is_err() {
@@ -295,6 +300,10 @@ impl Subsystem for Threats {
             true => self.expires_at,
             false => Some(Instant::ZERO),
         }
+    }
+
+    fn is_at_rest(&self, _: &Around) -> bool {
+        true
     }
 
     fn visit_usages(&self, around: &Around, visit: &mut dyn FnMut(&Usage)) {

@@ -16,7 +16,7 @@ use alloc::vec::Vec;
 
 pub const PERIOD: Duration = Duration::from_secs(1);
 
-/// One baseline of the node or of a workload; there are two for each workload.
+/// One baseline of the node or of a workload; there are up to three for each workload.
 pub struct Watch {
     pub sign: Sign,
     pub suspect: Suspect,
@@ -78,8 +78,8 @@ impl Round<'_> {
     }
 
     /// A workload that does not run teaches nothing.
-    fn workload(&mut self, who: (&Suspect, &Digest), is_running: bool, totals: [(Sign, u64); 2]) {
-        for (sign, total) in totals {
+    fn workload(&mut self, who: (&Suspect, &Digest), is_running: bool, totals: &[(Sign, u64)]) {
+        for &(sign, total) in totals {
             let rate = self.rate(sign, who, total);
             if is_running || rate > 0 {
                 self.judge(rate, who.0);
@@ -118,9 +118,10 @@ impl Threats {
             let totals = [
                 (Sign::Computing, it.computed.as_millis() / 10),
                 (Sign::Upload, it.uploaded_bytes >> 10),
+                (Sign::ClockReads, it.clock_reads),
             ];
             let suspect = Suspect::Container(it.name.clone());
-            round.workload((&suspect, it.program), it.is_running, totals);
+            round.workload((&suspect, it.program), it.is_running, &totals);
         }
         for it in around.get::<Guests>().conduct() {
             let totals = [
@@ -128,7 +129,7 @@ impl Threats {
                 (Sign::DeviceErrors, it.protocol_errors),
             ];
             let suspect = Suspect::Machine(it.name.clone());
-            round.workload((&suspect, it.program), it.is_running, totals);
+            round.workload((&suspect, it.program), it.is_running, &totals);
         }
         let Round {
             done, mut found, ..

@@ -60,7 +60,7 @@ impl Response {
     }
 }
 
-/// With the signs of each; a category without any is not watched.
+/// With the signs of each.
 pub const CATEGORIES: [(&str, &[Sign]); 12] = [
     ("unauthorised access", &[Sign::Guessing, Sign::Spraying]),
     ("memory corruption", &[Sign::MemoryTraps]),
@@ -73,7 +73,7 @@ pub const CATEGORIES: [(&str, &[Sign]); 12] = [
     ("anomalous calls", &[Sign::ForbiddenCalls]),
     (
         "network intrusion",
-        &[Sign::PortScan, Sign::DeniedConnections],
+        &[Sign::PortScan, Sign::SpreadScan, Sign::DeniedConnections],
     ),
     (
         "denial of service",
@@ -82,7 +82,7 @@ pub const CATEGORIES: [(&str, &[Sign]); 12] = [
     ("exfiltration", &[Sign::Upload]),
     ("malware signature", &[Sign::MiningProtocol]),
     ("behavioural anomaly", &[Sign::Computing, Sign::Exits]),
-    ("timing attack", &[]),
+    ("timing attack", &[Sign::ClockReads]),
 ];
 
 /// How a sign is recognised.
@@ -153,6 +153,7 @@ signs! {
     AuditBroken "audit-broken" "failed verification" tally(1, 1), LockDown;
     ForbiddenCalls "forbidden-calls" "calls" tally(8, 60), Quarantine;
     PortScan "port-scan" "different closed ports" tally(12, 600), Monitor;
+    SpreadScan "spread-scan" "different closed ports" tally(64, 2), Alert;
     DeniedConnections "denied-connections" "different destinations" tally(6, 600), Quarantine;
     SynFlood "syn-flood" "unfinished handshakes/s" baseline(20, 100, 0), Alert;
     PacketFlood "packet-flood" "denied packets/s" baseline(200, 1000, 0), Alert;
@@ -160,13 +161,17 @@ signs! {
     Upload "upload" "KiB/s" baseline(8, 4096, LEARNING), Quarantine;
     MiningProtocol "mining-protocol" "Stratum request" tally(1, 1), Kill;
     Computing "computing" "% of a core" baseline(20, 2000, LEARNING), Throttle;
+    ClockReads "clock-reads" "reads of a clock/s" baseline(10_000, 100_000, LEARNING), Alert;
     Exits "exits" "exits/s" baseline(5000, 100_000, LEARNING), Log;
 }
 
 impl Sign {
     /// Can anybody cause it in the name of somebody else?
     pub const fn is_forgeable(self) -> bool {
-        matches!(self, Self::PortScan | Self::SynFlood | Self::PacketFlood)
+        matches!(
+            self,
+            Self::PortScan | Self::SpreadScan | Self::SynFlood | Self::PacketFlood
+        )
     }
 }
 

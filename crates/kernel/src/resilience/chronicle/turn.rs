@@ -35,6 +35,10 @@ impl Subsystem for Chronicle {
         Chronicle::next_deadline(self, logs, trail, around.log())
     }
 
+    fn is_at_rest(&self, _: &Around) -> bool {
+        true
+    }
+
     fn is_settled(&self, around: &Around) -> bool {
         let logs = around.get::<Storage>().home.logs();
         let trail = &around.get::<Security>().audit;

@@ -165,11 +165,12 @@ impl MeasuredBoot {
         match self.stage {
             Stage::Measuring if self.waiting.is_empty() => Some(now),
             Stage::Settled => self.client.next_deadline(now),
+            // Without a TPM there is nothing to give up, and a deadline in the past would starve the job that hashes.
             _ => self
                 .client
                 .next_deadline(now)
                 .into_iter()
-                .chain(self.give_up_at)
+                .chain(self.give_up_at.filter(|_| !self.is_open()))
                 .min(),
         }
     }

@@ -1,14 +1,18 @@
 //! The event log is readable by others, and every change of it is found.
 
 use super::bank::Bank;
+use super::boot::MeasuredBoot;
 use super::format::{self, Banks, EV_ACTION, EV_IPL, EV_NO_ACTION, EV_SEPARATOR, LogError};
 use super::log::{AdoptError, EventLog};
 use super::verify::{Misfit, verify};
+use crate::base::boot_inputs::{BootInputs, Measured};
 use crate::base::digest::{Digest, sha256};
 use crate::base::fixed::Full;
 use crate::base::hash::Algorithm;
 use crate::base::prng::Prng;
+use crate::base::time::{Duration, Instant};
 use crate::limits::{EVENT_LOG_EVENTS_MAX, PCRS_SHOWN};
+use crate::security::policy::Policy;
 use std::vec::Vec;
 
 /// A firmware log with SHA-1 and SHA-256 banks.
@@ -275,4 +279,23 @@ fn damage(bytes: &mut Vec<u8>, prng: &mut Prng) {
             }
         }
     }
+}
+
+#[test]
+fn a_slow_hash_of_the_code_does_not_keep_the_loop_awake() {
+    let inputs = BootInputs {
+        code: [b"", b""],
+        data: None,
+        command_line: Measured::of(b""),
+        token: None,
+        ramdisk: None,
+        firmware_log: Default::default(),
+    };
+    let mut boot = MeasuredBoot::new(inputs, "pvh", [0; 32]);
+    let late = Instant::ZERO + Duration::from_secs(60);
+    for now in [Instant::ZERO, late] {
+        boot.step(now, None, &Policy::default());
+    }
+    assert!(boot.code().is_some());
+    assert_eq!(boot.next_deadline(late), None);
 }

@@ -214,6 +214,11 @@ impl Session {
         }
     }
 
+    /// Has it nothing to run and nothing to print?
+    pub fn is_quiet(&self) -> bool {
+        !self.may_run() && self.output.is_empty()
+    }
+
     pub fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {
         visit(&self.output.usage());
         let waiting = SESSION_INPUT_BYTES - self.input.space();

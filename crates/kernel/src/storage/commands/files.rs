@@ -208,6 +208,16 @@ pub async fn read_pieces(
     path: &str,
     take: &mut dyn FnMut(&[u8]) -> Option<()>,
 ) -> Result<(), Failure> {
+    let too_large = || Failure::new(format_args!("{path}: the file is too large"));
+    pass_pieces(cx, path, async |_, piece| take(piece).ok_or_else(too_large)).await
+}
+
+/// The same for somebody who waits in between.
+pub async fn pass_pieces(
+    cx: &mut Cx,
+    path: &str,
+    mut take: impl AsyncFnMut(&mut Cx, &[u8]) -> Result<(), Failure>,
+) -> Result<(), Failure> {
     let wish = wish(path, Act::Send)?;
     let about = |reason: &dyn fmt::Display| Failure::new(format_args!("{path}: {reason}"));
     cx.until(is_ready).await;
@@ -219,7 +229,7 @@ pub async fn read_pieces(
             return Ok(());
         };
         let piece = piece.map_err(|error| about(&error))?;
-        take(&piece).ok_or_else(|| about(&"the file is too large"))?;
+        take(cx, &piece).await?;
     }
 }
 

@@ -10,7 +10,7 @@ use crate::base::metric::Usage;
 use crate::base::sparse::Sparse;
 use crate::base::tenant::Tenant;
 use crate::base::time::Instant;
-use crate::limits::DISKS_MAX;
+use crate::limits::{DISKS_MAX, IO_REQUESTS_MAX};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
@@ -96,6 +96,13 @@ impl Queues {
     pub fn take_done(&mut self) -> Option<IoDone> {
         let mut queues = self.queues.iter_mut().flatten();
         queues.find_map(|queue| queue.take_done())
+    }
+
+    pub fn are_empty(&self) -> bool {
+        self.queues
+            .iter()
+            .flatten()
+            .all(|it| it.space() == IO_REQUESTS_MAX)
     }
 
     pub fn queue(&self, disk: usize) -> Option<&BlockQueue> {

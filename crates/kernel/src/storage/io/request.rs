@@ -46,6 +46,8 @@ pub enum Owner {
     File,
     /// A measurement; the same.
     Bench(Option<Overwrite>),
+    /// Writes kernels to their slots, and the boot state.
+    Update,
 }
 
 impl Owner {
@@ -59,6 +61,7 @@ impl Owner {
             Self::Volume => 4,
             Self::File => 5,
             Self::Bench(_) => 6,
+            Self::Update => 7,
         }
     }
 
@@ -66,7 +69,7 @@ impl Owner {
     pub const fn may_write(self, disk: usize) -> bool {
         match self {
             // They keep to the partitions that were laid out for them, or lay them out.
-            Self::Layout | Self::Log | Self::Volume | Self::File => true,
+            Self::Layout | Self::Log | Self::Volume | Self::File | Self::Update => true,
             Self::Load => false,
             Self::Errand(permission) | Self::Bench(permission) => match permission {
                 Some(permission) => permission.is_for(disk),

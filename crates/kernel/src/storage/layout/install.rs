@@ -1,6 +1,7 @@
 //! Recognises a boot image of RayOS, and copies it to a disk being formatted.
 //!
-//! The boot partition goes in front of the usual three. The BIOS loader reads only the master
+//! The boot partition and the slots for updates go in front of the usual three.
+//! The BIOS loader reads only the master
 //! boot record, so such a disk gets a hybrid one: the loader's two entries, then the protective.
 
 use super::content::{Content, DiskState, PARTITION_AT};
@@ -15,6 +16,9 @@ use alloc::boxed::Box;
 
 const EFI_SYSTEM: Guid = Guid::new(0xc12a_7328, 0xf81f, 0x11d2, 0xba4b, 0x00a0_c93e_c93b);
 const BIOS_BOOT: Guid = Guid::new(0x2168_6148, 0x6449, 0x6e6f, 0x744e, 0x6565_6445_4649);
+/// The last sector before the partitions; it says which kernel boots.
+pub const BOOT_STATE_AT: u64 = PARTITION_AT - 1;
+pub const UPDATE_SLOT_SECTORS: u64 = (40 << 20) / SECTOR_BYTES as u64;
 /// Where FAT16 and FAT32 have their labels.
 const LABELS_AT: [usize; 2] = [43, 71];
 /// The entries of a master boot record, each with its type at 4 and its range at 8.
@@ -85,7 +89,8 @@ impl BootImage {
 
     /// The usual partitions, behind the image.
     pub fn plan(&self, disk: usize, sectors: u64) -> Result<Layout, TooSmall> {
-        let taken = self.region.sectors.next_multiple_of(PARTITION_AT);
+        let image = self.region.sectors.next_multiple_of(PARTITION_AT);
+        let taken = image + 2 * UPDATE_SLOT_SECTORS;
         let layout = Layout::plan(disk, sectors.saturating_sub(taken));
         let mut layout = layout.map_err(|it| TooSmall {
             sectors,
@@ -94,6 +99,11 @@ impl BootImage {
         for region in [&mut layout.exchange, &mut layout.log, &mut layout.pool] {
             region.first += taken;
         }
+        layout.updates = Some(Region {
+            disk,
+            first: PARTITION_AT + image,
+            sectors: 2 * UPDATE_SLOT_SECTORS,
+        });
         Ok(layout)
     }
 

@@ -17,6 +17,7 @@ mod wish;
 
 pub use content::{Content, DiskState};
 pub use draft::{Draft, Drafts};
+pub use install::{BOOT_STATE_AT, UPDATE_SLOT_SECTORS};
 pub use layouts::{Layouts, MakeDrafts};
 pub use plan::{Layout, TooSmall};
 pub use wish::{LayoutError, Wish};

@@ -17,6 +17,7 @@ const EXCHANGE_NAME: &str = "RayOS exchange";
 /// Partitions begin at whole mebibytes, as every tool does it.
 const ALIGNMENT: u64 = MEBIBYTE;
 const MEBIBYTE: u64 = (1 << 20) / SECTOR_BYTES as u64;
+const UPDATES: Guid = Guid::new(0x7c1e_52d4, 0x3b96, 0x4f0a, 0x9d27, 0x5261_794f_5355);
 /// The exchange and the log get this share of a disk, within these bounds.
 const SHARE: u64 = 8;
 const EXCHANGE_BOUNDS: (u64, u64) = (4 * MEBIBYTE, 1024 * MEBIBYTE);
@@ -30,6 +31,8 @@ pub struct Layout {
     pub exchange: Region,
     pub log: Region,
     pub pool: Region,
+    /// Two slots for kernels, on a disk that RayOS was installed on.
+    pub updates: Option<Region>,
 }
 
 /// The disk is too small for all of it.
@@ -64,6 +67,7 @@ impl Layout {
             exchange: region(ALIGNMENT, exchange),
             log: region(log_first, log),
             pool: region(pool_first, pool),
+            updates: None,
         })
     }
 
@@ -80,6 +84,7 @@ impl Layout {
             exchange: region(table.partitions.iter().find(is_exchange)?),
             log: region(table.find(LOG)?),
             pool: region(table.find(POOL)?),
+            updates: table.find(UPDATES).map(region),
         })
     }
 
@@ -91,14 +96,18 @@ impl Layout {
             (POOL, "RayOS pool", self.pool),
         ];
         let disk = id();
-        let partitions = parts.map(|(kind, name, region)| Partition {
-            kind,
-            id: id(),
-            first: region.first,
-            sectors: region.sectors,
-            name: Text::cut_from(name),
-        });
-        let partitions = partitions.into();
+        let updates = self.updates.map(|it| (UPDATES, "RayOS updates", it));
+        let partitions = updates
+            .into_iter()
+            .chain(parts)
+            .map(|(kind, name, region)| Partition {
+                kind,
+                id: id(),
+                first: region.first,
+                sectors: region.sectors,
+                name: Text::cut_from(name),
+            });
+        let partitions = partitions.collect();
         Table { disk, partitions }
     }
 
@@ -110,7 +119,12 @@ impl Layout {
             ("log", self.log),
             ("pool", self.pool),
         ];
-        for (name, region) in parts {
+        for (name, region) in self
+            .updates
+            .map(|it| ("updates", it))
+            .into_iter()
+            .chain(parts)
+        {
             let bytes = region.sectors * SECTOR_BYTES as u64;
             table.row(&[name.into(), region.first.into(), bytes.into()]);
         }
@@ -162,6 +176,7 @@ mod tests {
                 exchange,
                 log,
                 pool,
+                ..
             } = layout;
             assert!(exchange.first >= super::super::gpt::FRONT_SECTORS);
             assert_eq!(exchange.first + exchange.sectors, log.first);

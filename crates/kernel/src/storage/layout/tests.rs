@@ -61,7 +61,7 @@ impl World {
         let front = &disk[..FRONT_SECTORS as usize * SECTOR_BYTES];
         let edges = content::Edges {
             disk: 0,
-            sectors: SECTORS,
+            sectors: (disk.len() / SECTOR_BYTES) as u64,
             bytes: &[front, &disk[back..]].concat(),
             behind: content::Behind::default(),
         };
@@ -323,6 +323,7 @@ impl World {
     /// With a disk of another system, and so many sticks with a BIOS image of 600 sectors.
     fn with_sticks(count: usize) -> Self {
         let mut world = Self::new();
+        world.rig.disks[0].resize(100 << 20, 0);
         world.rig.disks[0][9000] = 1;
         let mut stick = vec![0; 601 * SECTOR_BYTES];
         crate::base::prng::Prng::new(1).fill(&mut stick[SECTOR_BYTES..]);
@@ -362,7 +363,7 @@ fn an_installed_disk_gets_its_table_only_behind_the_whole_image() {
     assert!(gpt::is_protective(&world.rig.disks[0]));
     assert_eq!(
         world.layouts.state(0).layout().unwrap().exchange.first,
-        4096
+        4096 + 2 * super::UPDATE_SLOT_SECTORS
     );
 }
 

@@ -126,4 +126,8 @@ impl Subsystem for Compiler {
             Stage::Settled => None,
         }
     }
+
+    fn is_at_rest(&self, _: &Around) -> bool {
+        matches!(self.0, Stage::Settled | Stage::Waiting(..))
+    }
 }

@@ -19,6 +19,7 @@ const INSPECTED_BYTES: usize = 96;
 #[derive(Default)]
 pub struct Conduct {
     computed: Duration,
+    clock_reads: u64,
     slice_ended: Instant,
     /// Percent of a core, below its own limit.
     cpu_cap: Option<u64>,
@@ -47,6 +48,7 @@ pub struct ConductView<'a> {
     pub is_running: bool,
     pub computed: Duration,
     pub uploaded_bytes: u64,
+    pub clock_reads: u64,
 }
 
 impl Container {
@@ -58,6 +60,7 @@ impl Container {
         evidence: &mut EvidenceQueue,
     ) -> Duration {
         let world = slice.instance.world_mut();
+        self.conduct.clock_reads += core::mem::take(&mut world.clock_reads);
         let mut report = |deed| {
             evidence.push(now, Suspect::Container(self.settings.name.clone()), deed);
         };
@@ -100,6 +103,7 @@ impl Containers {
             is_running: it.state == State::Running,
             computed: it.conduct.computed,
             uploaded_bytes: it.links.meter.uploads.bytes,
+            clock_reads: it.conduct.clock_reads,
         })
     }
 

@@ -13,6 +13,8 @@ use crate::workloads::name::Name;
 pub struct Restraint {
     /// Memory that new containers must leave free.
     pub reserve_bytes: u64,
+    /// Percent of a core that the cluster's scheduler must leave free.
+    pub reserve_cpu_percent: u64,
     /// No new container starts.
     pub is_closed: bool,
     /// So often the CPU share of every container is halved.

@@ -405,6 +405,10 @@ impl Subsystem for Containers {
         own.chain(loader).chain(self.volumes.next_deadline()).min()
     }
 
+    fn is_at_rest(&self, _: &Around) -> bool {
+        self.all.is_empty() && self.migration.is_none() && self.loader.is_none()
+    }
+
     fn is_settled(&self, around: &Around) -> bool {
         self.is_remembered(around) && self.volumes.are_saved()
     }

@@ -37,6 +37,8 @@ pub const ROWS: Rows = &[command(
         "stats" [NAME] "show memory, exits and devices of a virtual machine", LOOK, look(statistics);
         "create" [NAME, any_number_of("OPTION", Word::Phrase(offer))]
             "describe a new virtual machine", ADMINISTER, change(create);
+        "import" [required("FILE", Word::Text), VOLUME] "overwrite a volume with a raw disk image",
+            ADMINISTER_FROM_FILE, change(super::import::import);
         "start" [NAME] "switch a virtual machine on", ADMINISTER_FROM_FILE, change(start);
         "console" [NAME] "speak with a virtual machine over its serial line; Ctrl-] leaves",
             ADMINISTER, change(console);

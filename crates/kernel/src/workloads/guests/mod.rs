@@ -16,6 +16,7 @@ mod copies;
 mod devices;
 mod guest;
 mod identity;
+mod import;
 mod io_apic;
 mod kept;
 mod launch;
@@ -288,6 +289,10 @@ impl Subsystem for Guests {
             .flatten()
             .chain(self.waiting.iter().map(|(at, _)| *at))
             .min()
+    }
+
+    fn is_at_rest(&self, _: &Around) -> bool {
+        self.all.is_empty() && self.arrivals.is_empty()
     }
 
     /// A machine that runs would lose its disk, or find other contents than it has cached.

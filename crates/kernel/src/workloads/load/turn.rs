@@ -58,6 +58,10 @@ impl Subsystem for Loads {
         Loads::next_deadline(self, around.now())
     }
 
+    fn is_at_rest(&self, _: &Around) -> bool {
+        self.is_unused()
+    }
+
     fn visit_usages(&self, _: &Around, visit: &mut dyn FnMut(&Usage)) {
         visit(&self.usage());
     }

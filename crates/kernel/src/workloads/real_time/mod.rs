@@ -280,6 +280,10 @@ impl Subsystem for RealTime {
         )
     }
 
+    fn is_at_rest(&self, _: &Around) -> bool {
+        true
+    }
+
     fn visit_usages(&self, _: &Around, visit: &mut dyn FnMut(&Usage)) {
         let fullest = self
             .tasks

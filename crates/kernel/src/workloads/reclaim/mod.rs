@@ -174,6 +174,10 @@ impl Subsystem for Reclaim {
         sweep.into_iter().chain(self.shrinks_at).min()
     }
 
+    fn is_at_rest(&self, _: &Around) -> bool {
+        self.pass.is_none()
+    }
+
     fn visit_measurements(&self, _: &Around, visit: &mut Visit<'_>) {
         if let Some(statistics) = compression::statistics() {
             statistics.counters.visit(&[], visit);

@@ -12,6 +12,7 @@ use alloc::vec::Vec;
 const EVERY: Duration = Duration::from_secs(2);
 /// Use is rounded down to these, so that noise neither decides a placement nor causes a new plan.
 const CPU_STEP_PERCENT: u64 = 5;
+const MEMORY_STEP_BYTES: u64 = 4 << 20;
 const NETWORK_STEP_BYTES: u64 = 64 << 10;
 /// One of these stays free for the node and for the machines' page tables.
 const MACHINE_STEP_BYTES: u64 = 16 << 20;
@@ -60,12 +61,22 @@ impl Gauge {
         self.machine_bytes = steps * MACHINE_STEP_BYTES * u64::from(around.machine.runs_guests());
     }
 
+    /// Without what is reserved for forecast growth; a degraded node has room for no container.
     pub fn capacity(&self, around: &Around) -> Resources {
         let is_compiled = around.boot().config.compiler.is_some();
         let (containers, memory_bytes) = around.get::<Containers>().room_to_schedule(is_compiled);
+        let restraint = &around.get::<Containers>().restraint;
+        let rounded = |reserve: u64, step: u64| (reserve + step / 2) / step * step;
+        let reserved_cpu = rounded(restraint.reserve_cpu_percent, CPU_STEP_PERCENT);
         Resources {
-            memory_bytes: memory_bytes as u64,
-            containers: containers as u64,
+            cpu_percent: self.hardware.cpu_percent.saturating_sub(reserved_cpu),
+            memory_bytes: (memory_bytes as u64)
+                .saturating_sub(rounded(restraint.reserve_bytes, MEMORY_STEP_BYTES)),
+            containers: if restraint.is_closed {
+                0
+            } else {
+                containers as u64
+            },
             ..self.hardware
         }
     }

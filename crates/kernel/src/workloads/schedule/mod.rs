@@ -6,7 +6,7 @@
 mod agent;
 mod changes;
 mod commands;
-mod gauge;
+pub mod gauge;
 mod images;
 pub mod lease;
 mod machines;

@@ -414,6 +414,10 @@ impl Subsystem for Scheduler {
             .filter(|_| self.is_active || around.get::<Database>().has_data())
     }
 
+    fn is_at_rest(&self, _: &Around) -> bool {
+        !self.is_active
+    }
+
     fn visit_usages(&self, _: &Around, visit: &mut dyn FnMut(&Usage)) {
         visit(&usage!(SCHEDULED_SERVICES_MAX, used: self.state.wishes.services.len()));
         visit(&usage!(REPLICAS_MAX, used: self.state.plan.replicas.len()));

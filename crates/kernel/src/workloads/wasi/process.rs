@@ -53,6 +53,7 @@ pub fn clock_res_get(_: &mut World, guest: &mut Guest<'_>, call: &Arguments) -> 
 }
 
 pub fn clock_time_get(world: &mut World, guest: &mut Guest<'_>, call: &Arguments) -> Outcome {
+    world.clock_reads += 1;
     let time = match call.int(0) {
         REALTIME => world.time(),
         MONOTONIC => world.monotonic().as_nanos(),

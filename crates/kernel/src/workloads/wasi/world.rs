@@ -37,6 +37,8 @@ pub struct World {
     /// Calls that failed with `NotPermitted`, and with `Fault`, since the kernel has last looked.
     pub forbidden_calls: u16,
     pub bad_buffers: u16,
+    /// A program has no other timer with which to measure its neighbours.
+    pub clock_reads: u64,
     random: Random,
     /// Bytes that the call that now waits has filled.
     random_filled: usize,
@@ -94,6 +96,7 @@ impl World {
             connections: Connections::new(start.ports),
             exchange: Exchange::EMPTY,
             forbidden_calls: 0,
+            clock_reads: 0,
             bad_buffers: 0,
             random: Random(start.seed),
             random_filled: 0,

@@ -5,7 +5,7 @@ use crate::cluster::store::STORE_COMMAND_BYTES_MAX;
 use crate::cluster::store::arguments::Arguments;
 use crate::cluster::store::commands::{self, Command};
 use crate::cluster::store::resp::{Protocol, Request};
-use crate::cluster::store::state::{DISTSTORE, SCHEDULE};
+use crate::cluster::store::state::is_private;
 use alloc::string::String;
 
 impl Session {
@@ -27,11 +27,7 @@ impl Session {
             return Err("NOAUTH Authentication required.".into());
         }
         // Whoever may store data may not therefore run programs.
-        if self.peer.is_some()
-            && words
-                .into_iter()
-                .any(|word| SCHEDULE.contains(&word) || word == DISTSTORE)
-        {
+        if self.peer.is_some() && words.into_iter().any(is_private) {
             return Err("NOPERM No permissions to access a key".into());
         }
         command

@@ -19,6 +19,13 @@ pub const SCHEDULE: [&[u8]; 3] = [
 /// The catalog of distributed storage. It is as private, and outlives a restore: the disks do not go back in time.
 pub const DISTSTORE: &[u8] = b"rayos:diststore";
 
+/// Clients may not name these keys, and do not see them.
+const PRIVATE: [&[u8]; 4] = [SCHEDULE[0], SCHEDULE[1], SCHEDULE[2], DISTSTORE];
+
+pub fn is_private(key: &[u8]) -> bool {
+    PRIVATE.contains(&key)
+}
+
 /// The database of the client, at the time of the command.
 pub struct Reading<'a> {
     pub keys: &'a Keyspace,
@@ -31,6 +38,16 @@ pub struct Reading<'a> {
 impl<'a> Reading<'a> {
     pub fn item(&self, key: &[u8]) -> Option<&'a Item> {
         self.keys.get(key, self.now)
+    }
+
+    /// Do `KEYS` and its like show it?
+    pub fn is_listed(&self, key: &[u8], item: &Item) -> bool {
+        item.expires > self.now && !is_private(key)
+    }
+
+    /// How many keys clients have.
+    pub fn count(&self) -> usize {
+        self.keys.len() - PRIVATE.iter().filter_map(|key| self.item(key)).count()
     }
 
     /// The value of a key, which must be of this kind.
@@ -129,7 +146,7 @@ impl Writing<'_> {
 
 /// Deletes what clients have stored.
 fn clear(keys: &mut Keyspace) {
-    let own = SCHEDULE.into_iter().chain([SERVICES, DISTSTORE]);
+    let own = PRIVATE.into_iter().chain([SERVICES]);
     let kept: Vec<_> = own
         .filter_map(|key| Some((key, keys.remove(key)?)))
         .collect();

@@ -76,7 +76,7 @@ impl Writing<'_> {
             }
         }
         self.wake_all();
-        Ok(self.state.databases.iter().map(super::Keyspace::len).sum())
+        Ok(self.state.replaceable_keys())
     }
 
     /// Tells clients that wait for elements of whatever key.
@@ -95,6 +95,14 @@ impl Writing<'_> {
 }
 
 impl State {
+    /// The keys of all databases, except the catalog, which outlives a restore.
+    pub fn replaceable_keys(&self) -> usize {
+        let databases = self.databases.iter();
+        databases
+            .map(|it| it.len() - usize::from(it.items().get(DISTSTORE).is_some()))
+            .sum()
+    }
+
     /// The backup with that name, if all before `at` has come.
     fn incoming_of(&mut self, name: i64, at: usize) -> Result<&mut Incoming, RestoreError> {
         let incoming = self.incoming.as_mut();

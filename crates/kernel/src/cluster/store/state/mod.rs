@@ -17,7 +17,7 @@ pub mod table;
 mod transfer;
 pub mod value;
 
-pub use access::{DISTSTORE, Reading, SCHEDULE, SERVICES, Writing};
+pub use access::{DISTSTORE, Reading, SCHEDULE, SERVICES, Writing, is_private};
 pub use keyspace::Keyspace;
 pub use participant::Transactions;
 pub use restore::{Restore, RestoreError};

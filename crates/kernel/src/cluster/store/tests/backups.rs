@@ -202,6 +202,12 @@ fn the_catalog_of_distributed_storage_changes_whole_and_is_out_of_reach_of_clien
             .starts_with("-ERR")
     );
     assert_eq!(rig.ask(client, "FLUSHALL"), "+OK");
+    assert_eq!(
+        rig.ask(client, "KEYS *\r\nSCAN 0\r\nDBSIZE\r\nRANDOMKEY"),
+        "*0 *2 $1 0 *0 :0 $-1"
+    );
+    let backup = snapshot(&mut filled().state, PIECE);
+    assert_eq!(load(&mut rig, kernel, &backup), ":8");
     rig.quota = 1;
     assert!(swap(&mut rig, kernel, "0 c 3").starts_with("-OOM"));
     assert_eq!(swap(&mut rig, kernel, "1 a 1 a 4 b ''"), ":1");

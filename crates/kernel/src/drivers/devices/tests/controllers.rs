@@ -1,7 +1,7 @@
 //! The drivers of controllers with devices that work, lie, fail and vanish.
 
 use super::bus::{BASE, Board, Model};
-use super::models::{Ahci, E1000, Nvme, VirtioScsi, Vmxnet3};
+use super::models::{Ahci, E1000, Nvme, Realtek, VirtioScsi, Vmxnet3};
 use super::usb_model::{DISK, HUB, KEYBOARD, TYPED, Usb};
 use super::*;
 use crate::base::buffer::Buffer;
@@ -71,6 +71,7 @@ impl Pc {
             platform: Box::new(board.clone()),
             windows: Windows::new(),
             kinds: KINDS,
+            mapped: Default::default(),
         };
         let buffers: Vec<_> = (0..BUFFERS)
             .map(|_| allocate_buffer(BUFFER_BYTES).unwrap())
@@ -300,12 +301,25 @@ fn usb_survives_lies() {
 }
 
 #[test]
-fn e1000_survives_lies() {
-    Pc::new(
-        function(0x8086, 0x10d3, 0x02_0000, 0).range(0, BASE, 0x2_0000, false),
-        E1000,
-    )
-    .survives_lies(&["frame length", "hardware address", "skipped descriptor"]);
+fn e1000_and_igb_survive_lies() {
+    for (device, is_igb) in [(0x10d3, false), (0x10c9, true)] {
+        let function = function(0x8086, device, 0x02_0000, 0).range(0, BASE, 0x2_0000, false);
+        Pc::new(function, E1000(is_igb)).survives_lies(&[
+            "frame length",
+            "hardware address",
+            "skipped descriptor",
+        ]);
+    }
+}
+
+#[test]
+fn r8169_survives_lies() {
+    let function = function(0x10ec, 0x8168, 0x02_0000, 0).range(2, BASE, 0x1000, false);
+    Pc::new(function, Realtek::default()).survives_lies(&[
+        "frame length",
+        "hardware address",
+        "skipped descriptor",
+    ]);
 }
 
 #[test]

@@ -209,7 +209,8 @@ impl Model for VirtioScsi {
 }
 
 #[derive(Default)]
-pub struct E1000;
+/// With whether it is an igb.
+pub struct E1000(pub bool);
 
 impl Model for E1000 {
     fn reset(&mut self, bus: &mut Bus) {
@@ -236,7 +237,50 @@ impl Model for E1000 {
             let bytes = bus.number(sent + 8, 2) as u32;
             bus.write(sent + 12, &[1]);
             if let Some(received) = next(bus, 0x2800) {
-                bus.write_words(received + 8, &[bytes, 3]);
+                bus.write_words(received + 8, &if self.0 { [3, bytes] } else { [bytes, 3] });
+            }
+        }
+    }
+}
+
+/// With the position in both rings.
+#[derive(Default)]
+pub struct Realtek([u64; 2]);
+
+impl Model for Realtek {
+    fn reset(&mut self, bus: &mut Bus) {
+        self.0 = [0; 2];
+        bus.registers = [(0, 2), (0x6c, 2)].into();
+    }
+
+    fn on_write(&mut self, bus: &mut Bus, offset: usize, value: u32) -> u32 {
+        if (offset, value) == (0x37, 0x10) {
+            self.reset(bus);
+            return 0;
+        }
+        value
+    }
+
+    fn step(&mut self, bus: &mut Bus) {
+        let mut next = |bus: &mut Bus, ring: usize| {
+            let at = bus.address([0x20, 0xe4][ring]) + 16 * self.0[ring];
+            let first = (bus.get(0x37) != 0).then(|| bus.number(at, 4) as u32);
+            let first = first.filter(|it| it >> 31 == 1)?;
+            self.0[ring] = if first >> 30 & 1 == 1 {
+                0
+            } else {
+                self.0[ring] + 1
+            };
+            Some((at, first & 0x3fff))
+        };
+        // A falsified descriptor may stay the card's.
+        for _ in 0..1024 {
+            let Some((sent, bytes)) = next(bus, 0) else {
+                return;
+            };
+            bus.write_words(sent, &[0]);
+            if let Some((received, _)) = next(bus, 1) {
+                bus.write_words(received, &[3 << 28 | (bytes + 4)]);
             }
         }
     }

@@ -7,6 +7,7 @@
 
 pub mod frames;
 mod header;
+mod pairs;
 mod receive;
 mod send;
 mod settings;
@@ -14,7 +15,7 @@ mod settings;
 mod tests;
 
 use crate::base::network_port::{
-    Frame, NetworkPort, Offload, OffloadView, PortCounters, PortFacts,
+    Frame, NetworkPort, Offload, OffloadView, PortCounters, PortFacts, QueuePair,
 };
 use crate::base::time::Instant;
 use crate::drivers::devices::driver::{Driver, Event};
@@ -30,6 +31,7 @@ use crate::memory;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use frames::{Frames, LARGE_BYTES, Plan};
+use pairs::Pairs;
 use receive::Receiver;
 use send::Sender;
 use settings::Settings;
@@ -53,11 +55,30 @@ struct Session {
     is_stopped: bool,
 }
 
+impl Session {
+    fn new(
+        transport: Box<dyn Transport>,
+        settings: Settings,
+        (receiver, sender): (Receiver, Sender),
+    ) -> Self {
+        Self {
+            transport,
+            settings,
+            receiver,
+            sender,
+            error: None,
+            is_stopped: false,
+        }
+    }
+}
+
+/// The first pair of queues of a card with the further ones; or one of those.
 pub struct NetworkCard {
     facts: PortFacts,
     frames: Frames,
     counters: PortCounters,
     session: Option<Session>,
+    pairs: Pairs,
 }
 
 impl NetworkCard {
@@ -71,12 +92,17 @@ impl NetworkCard {
             completes_checksums: false,
             segments_bytes_max: 0,
         };
-        Some(Self {
+        Some(Self::with_facts(facts))
+    }
+
+    fn with_facts(facts: PortFacts) -> Self {
+        Self {
             facts,
             frames: Frames::default(),
             counters: PortCounters::default(),
             session: None,
-        })
+            pairs: Pairs::default(),
+        }
     }
 
     /// The buffers that suit the offered features.
@@ -102,8 +128,9 @@ impl NetworkCard {
         plan.receives_large &= settings.joins_segments();
         plan.sends_large &= settings.cuts_segments();
         self.frames.prepare(&plan)?;
-        let receiver = Receiver::start(device, &settings, plan.receive)?;
-        let sender = Sender::start(device, &settings)?;
+        let receiver = Receiver::start(device, &settings, 0, plan.receive)?;
+        let sender = Sender::start(device, &settings, 0)?;
+        self.pairs.start(device, &settings, self.facts)?;
         finish(device);
         self.facts.hardware_address = settings.hardware_address;
         self.facts.mtu = settings.mtu;
@@ -113,14 +140,7 @@ impl NetworkCard {
             true => SEGMENT_FRAME_BYTES_MAX.min(LARGE_BYTES),
             false => 0,
         };
-        let mut session = Session {
-            transport,
-            settings,
-            receiver,
-            sender,
-            error: None,
-            is_stopped: false,
-        };
+        let mut session = Session::new(transport, settings, (receiver, sender));
         session.receiver.refill(&mut self.frames);
         session.receiver.publish(session.transport.as_mut());
         Ok(session)
@@ -186,7 +206,12 @@ impl Driver for NetworkCard {
             let transport = session.transport.as_mut();
             self.facts.is_link_up = session.settings.read_link(transport);
         }
-        Ok(())
+        match session.is_stopped {
+            true => Ok(()),
+            false => self
+                .pairs
+                .poll(session.transport.as_mut(), &session.settings),
+        }
     }
 
     fn rest(&mut self) -> Result<bool, ProtocolError> {
@@ -201,7 +226,7 @@ impl Driver for NetworkCard {
         session.receiver.publish(session.transport.as_mut());
         let has_received = session.receiver.rest()?;
         let has_sent = session.sender.rest()?;
-        Ok(has_received || has_sent)
+        Ok(has_received || has_sent || self.pairs.is_due())
     }
 
     fn stop(&mut self) {
@@ -209,6 +234,7 @@ impl Driver for NetworkCard {
         if let Some(session) = &mut self.session {
             session.is_stopped = true;
         }
+        self.pairs.each(Self::stop);
     }
 
     fn reclaim(&mut self) {
@@ -217,6 +243,7 @@ impl Driver for NetworkCard {
             session.sender.drain(&mut self.frames);
             self.frames.set_wanted(0);
         }
+        self.pairs.reclaim();
     }
 
     fn visit_queues(&self, visit: &mut dyn FnMut(&QueueView)) {
@@ -329,10 +356,19 @@ impl NetworkPort for NetworkCard {
 
     fn visit_offloads(&self, visit: &mut dyn FnMut(&OffloadView)) {
         if let Some(session) = &self.session {
-            session
-                .settings
-                .visit_offloads(self.facts.segments_bytes_max > 0, visit);
+            session.settings.visit_offloads(
+                (self.facts.segments_bytes_max > 0, self.pairs.are_used()),
+                visit,
+            );
         }
+    }
+
+    fn further_pairs(&self) -> usize {
+        self.pairs.count()
+    }
+
+    fn spread(&mut self, pairs: usize) -> Vec<QueuePair> {
+        self.pairs.spread(pairs)
     }
 
     fn flush(&mut self) {
@@ -343,6 +379,15 @@ impl NetworkPort for NetworkCard {
     }
 
     fn counters(&self) -> PortCounters {
-        self.counters
+        let mut sum = self.counters;
+        self.pairs.each(|pair| {
+            sum.received_frames += pair.counters.received_frames;
+            sum.received_bytes += pair.counters.received_bytes;
+            sum.sent_frames += pair.counters.sent_frames;
+            sum.sent_bytes += pair.counters.sent_bytes;
+            sum.send_refused += pair.counters.send_refused;
+            sum.receive_errors += pair.counters.receive_errors;
+        });
+        sum
     }
 }

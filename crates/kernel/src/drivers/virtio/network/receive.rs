@@ -7,9 +7,9 @@ use crate::base::network_port::{Frame, PortCounters};
 use crate::drivers::virtio::protocol_error::ProtocolError;
 use crate::drivers::virtio::queue::{Piece, Queue, QueueView};
 use crate::drivers::virtio::transport::{StartError, Transport};
-use crate::limits::VIRTIO_QUEUE_ENTRIES_MAX;
+use crate::limits::{FORWARDING_CORES_MAX, VIRTIO_QUEUE_ENTRIES_MAX};
+use core::ops::Range;
 
-const QUEUE: u16 = 0;
 /// Buffers that are published together.
 const BATCH: u16 = 16;
 
@@ -22,6 +22,9 @@ pub struct Receiver {
     pub lent: usize,
     pub is_polled: bool,
     unpublished: u16,
+    /// The pairs that are notified when this ring has run dry. With RSS these are all: QEMU parks a frame at
+    /// the pair by which it came, whichever ring is full, and reads that pair again only when it is notified.
+    notified: Range<u16>,
     tells_checksums: bool,
     /// Has an interrupt been asked for since the last frame?
     is_armed: bool,
@@ -31,10 +34,11 @@ impl Receiver {
     pub fn start(
         transport: &mut dyn Transport,
         settings: &Settings,
+        pair: u16,
         target: usize,
     ) -> Result<Self, StartError> {
         let size_max = VIRTIO_QUEUE_ENTRIES_MAX as u16;
-        let queue = Queue::start(transport, QUEUE, size_max, settings.has_event_index())?;
+        let queue = Queue::start(transport, 2 * pair, size_max, settings.has_event_index())?;
         let size = usize::from(queue.size());
         Ok(Self {
             queue,
@@ -43,6 +47,10 @@ impl Receiver {
             lent: 0,
             is_polled: false,
             unpublished: 0,
+            notified: match settings.rss {
+                Some(_) => 0..settings.pairs.min(FORWARDING_CORES_MAX as u16 + 1),
+                None => pair..pair + 1,
+            },
             tells_checksums: settings.tells_checksums(),
             is_armed: false,
         })
@@ -96,7 +104,8 @@ impl Receiver {
     pub fn publish(&mut self, transport: &mut dyn Transport) {
         if self.unpublished > 0 {
             self.unpublished = 0;
-            self.queue.flush(transport);
+            self.queue
+                .flush_as(transport, self.notified.clone().map(|it| 2 * it));
         }
     }
 

@@ -11,7 +11,6 @@ use crate::limits::VIRTIO_QUEUE_ENTRIES_MAX;
 use crate::memory::device_address_of;
 use alloc::collections::VecDeque;
 
-const QUEUE: u16 = 1;
 /// Pieces of one frame, its headers included.
 const PIECES_MAX: usize = 16;
 
@@ -30,9 +29,18 @@ pub struct Sender {
 }
 
 impl Sender {
-    pub fn start(transport: &mut dyn Transport, settings: &Settings) -> Result<Self, StartError> {
+    pub fn start(
+        transport: &mut dyn Transport,
+        settings: &Settings,
+        pair: u16,
+    ) -> Result<Self, StartError> {
         let size_max = VIRTIO_QUEUE_ENTRIES_MAX as u16;
-        let mut queue = Queue::start(transport, QUEUE, size_max, settings.has_event_index())?;
+        let mut queue = Queue::start(
+            transport,
+            2 * pair + 1,
+            size_max,
+            settings.has_event_index(),
+        )?;
         // Buffers are reclaimed when they are needed, so no interrupts.
         queue.refuse_interrupts();
         Ok(Self {

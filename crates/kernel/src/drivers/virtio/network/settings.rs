@@ -15,12 +15,13 @@ const GUEST_TSO6: u64 = 1 << 8;
 const HOST_TSO4: u64 = 1 << 11;
 const HOST_TSO6: u64 = 1 << 12;
 const STATUS: u64 = 1 << 16;
+const CONTROL_QUEUE: u64 = 1 << 17;
 const QUEUE_PAIRS: u64 = 1 << 22;
 const HOST_USO: u64 = 1 << 56;
 const RSS: u64 = 1 << 60;
 
 const NO_ROOM: &str = "needs checksum offload and memory for buffers of 64 KiB";
-const ONE_CORE: &str = "one core serves all cards";
+const ONE_CORE: &str = "one core serves this card; see netio dedicate";
 /// Each offload with its features, and why it may be unused though it is offered.
 const OFFLOADS: [(&str, u64, &str); 7] = [
     ("send checksum", CHECKSUM, ""),
@@ -34,7 +35,10 @@ const OFFLOADS: [(&str, u64, &str); 7] = [
 
 const MAC_AT: usize = 0;
 const STATUS_AT: usize = 6;
+const PAIRS_AT: usize = 8;
 const MTU_AT: usize = 10;
+const RSS_TABLE_AT: usize = 18;
+const RSS_HASHES_AT: usize = 20;
 const LINK_UP: u16 = 1;
 
 pub const USUAL_MTU: usize = 1500;
@@ -50,6 +54,15 @@ pub struct Settings {
     pub hardware_address: [u8; 6],
     pub mtu: usize,
     pub is_link_up: bool,
+    /// Pairs of queues that the device has.
+    pub pairs: u16,
+    pub rss: Option<RssAbilities>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct RssAbilities {
+    pub table_entries: u16,
+    pub hash_types: u32,
 }
 
 impl Settings {
@@ -66,6 +79,9 @@ impl Settings {
         }
         if offered & GUEST_CHECKSUM != 0 && has_large_buffers {
             wanted |= GUEST_TSO4 | GUEST_TSO6;
+        }
+        if offered & CONTROL_QUEUE != 0 && offered & QUEUE_PAIRS != 0 {
+            wanted |= CONTROL_QUEUE | QUEUE_PAIRS | RSS;
         }
         let required = [(MAC, "a MAC address; attach it with mac=")];
         let features = negotiate(transport, wanted, &required)?;
@@ -93,7 +109,17 @@ impl Settings {
                 value: mtu as u64,
             }));
         }
+        let pairs = match features & QUEUE_PAIRS {
+            0 => 1,
+            _ => transport.config_u16(PAIRS_AT).clamp(1, u16::MAX / 2),
+        };
+        let rss = (features & RSS != 0).then(|| RssAbilities {
+            table_entries: transport.config_u16(RSS_TABLE_AT),
+            hash_types: transport.config_u32(RSS_HASHES_AT),
+        });
         Ok(Self {
+            pairs,
+            rss,
             offered,
             features,
             hardware_address,
@@ -102,11 +128,16 @@ impl Settings {
         })
     }
 
-    pub fn visit_offloads(&self, sends_large: bool, visit: &mut dyn FnMut(&OffloadView)) {
+    pub fn visit_offloads(
+        &self,
+        (sends_large, is_spread): (bool, bool),
+        visit: &mut dyn FnMut(&OffloadView),
+    ) {
         for (name, features, reason) in OFFLOADS {
             let is_offered = self.offered & features != 0;
-            let is_used =
-                self.features & features != 0 && (sends_large || features & HOST_TSO4 == 0);
+            let is_used = self.features & features != 0
+                && (sends_large || features & HOST_TSO4 == 0)
+                && (is_spread || features & (QUEUE_PAIRS | RSS) == 0);
             let reason = if is_offered { reason } else { "not offered" };
             visit(&OffloadView {
                 name,

@@ -86,6 +86,40 @@ fn a_frame_goes_in_and_out_where_it_lies() {
 }
 
 #[test]
+fn flows_are_steered_to_further_pairs_once_these_have_buffers_and_again_after_a_reset() {
+    const PAIRS_AND_RSS: u64 = 1 << 17 | 1 << 22 | 1 << 60;
+    let mut config = [&CONFIG[..], &[0, 0, 0, 0, 0, 40, 4, 0, 0xff, 1, 0, 0]].concat();
+    config[8] = 3;
+    let device = FakeDevice::new(KIND, MAC | PAIRS_AND_RSS, &config, &[256; 7]);
+    let mut card = attached(&device);
+    card.poll(NOW, Event::default()).unwrap();
+    assert!(device.take(6).is_none() && device.take(2).is_none());
+    let pairs = card.spread(2);
+    for _ in 0..2 {
+        card.poll(NOW, Event::default()).unwrap();
+        let command = device.take(6).unwrap();
+        // Class and command, hashes, mask, the queue for the rest, the table, send queues, the key's length.
+        let expected = [
+            4, 1, 0x3f, 0, 0, 0, 3, 0, 0, 0, 1, 0, 2, 0, 1, 0, 2, 0, 3, 0, 40,
+        ];
+        assert_eq!(command.readable[..expected.len()], expected);
+        device.answer(6, &command, &[0]);
+        device.answer(4, &device.take(4).unwrap(), &[0; 72]);
+        assert!(card.receive().is_none() && pairs[0].with(|it| it.receive()).is_none());
+        let frame = pairs[1].with(|it| it.receive()).unwrap();
+        card.stop();
+        let refused = pairs[0]
+            .with(|it| it.transmit_borrowed(frame, 0))
+            .unwrap_err();
+        pairs[1].with(|it| it.recycle(refused));
+        device.reset();
+        card.reclaim();
+        card.attach(device.transport(), NOW).unwrap();
+    }
+    assert_eq!(card.counters().received_frames, 2);
+}
+
+#[test]
 fn a_card_that_was_not_asked_about_checksums_is_not_believed() {
     let device = device(MAC);
     let mut card = attached(&device);

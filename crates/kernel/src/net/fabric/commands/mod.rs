@@ -5,6 +5,8 @@ pub mod network;
 mod tables;
 
 use super::classes::Pace;
+use super::cores::ForwardingCore;
+use super::flows::FlowCache;
 use super::path::Path;
 use super::{CARDS, Fabric, ROUTED_CONNECTIONS_MAX};
 use crate::base::quantity::Quantity;
@@ -14,6 +16,7 @@ use crate::net::network::Network;
 use crate::subsystem::{Around, Call, Failure, Then};
 use alloc::boxed::Box;
 use alloc::string::String;
+use alloc::vec::Vec;
 
 /// The heap that must be free for a fabric, a network or a mirror port.
 const NEEDED_BYTES: usize = 512 << 10;
@@ -56,6 +59,33 @@ impl Network {
             result
         });
         result.ok_or(NO_MEMORY)
+    }
+
+    /// Has so many cores forward; nothing changes if they cannot.
+    pub(super) fn dedicate_cores(
+        &mut self,
+        around: &mut Around,
+        count: usize,
+    ) -> Result<(), &'static str> {
+        let (running, seed) = self.change_fabric(around, |path| {
+            (path.fabric.cores.len(), path.fabric.flows.seed)
+        })?;
+        let pairs = (0..CARDS).filter_map(|card| Some(around.machine.port(card)?.further_pairs()));
+        if pairs.max().unwrap_or(0) < count {
+            return Err(
+                "no card has enough queues; virtio-net needs mq=on, a pair for each core and one more",
+            );
+        }
+        let started = (running..count).map(|rank| {
+            check_memory(around)?;
+            ForwardingCore::start(&mut *around.machine, rank, FlowCache::new(seed))
+        });
+        let started = started.collect::<Result<Vec<_>, _>>()?;
+        self.change_fabric(around, |path| {
+            path.fabric.count_cores();
+            path.fabric.cores.extend(started);
+            path.fabric.cores.truncate(count);
+        })
     }
 }
 

@@ -3,6 +3,7 @@
 use super::network::ON_OR_OFF;
 use super::{NO_MEMORY, RATE, check_memory, configure, fabric, parse_rate, words};
 use crate::base::report::Report;
+use crate::limits::FORWARDING_CORES_MAX;
 use crate::net::fabric::classes::{Class, LANE_MARKS, Pace};
 use crate::net::fabric::decide::Way;
 use crate::net::fabric::flows::CachedFlow;
@@ -46,6 +47,9 @@ pub const ROWS: Rows = &[command(
         "class" [PORT, CLASS, SHARE] "set the rate and the weight of a class at a port", ADMINISTER, change(class);
         "poll" [required("CARD", Word::Text), ON_OR_OFF] "poll a card without interrupts; this keeps core 0 busy",
             ADMINISTER, change(poll);
+        "dedicate" [required("CORES", Word::Number { least: 0, most: FORWARDING_CORES_MAX as u64 })]
+            "forward on cores of their own, each with a pair of queues of every card", ADMINISTER, change(dedicate);
+        "cores" [] "show what the forwarding cores have done", LOOK, look(cores);
         "bench" [] "measure the time and the copies that a packet takes", ADMINISTER, change(measure);
     },
 )];
@@ -125,14 +129,18 @@ fn verdict_of(fabric: &Fabric, flow: &CachedFlow) -> String {
 fn flows(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
     let mut table = report.table(
         "flows",
-        columns![port protocol from to class verdict packets total_bytes latency_ns longest_ns],
+        columns![port pair protocol from to class verdict packets total_bytes latency_ns longest_ns],
     );
     let Some(fabric) = fabric(around) else {
         return Ok(());
     };
-    let mut flows: Vec<_> = fabric.flows.all.iter().collect();
-    flows.sort_by_key(|it| core::cmp::Reverse(it.bytes));
-    for it in flows {
+    let of_cores: Vec<_> = fabric.cores.iter().map(|it| it.flows()).collect();
+    let caches = [&fabric.flows.all].into_iter().chain(&of_cores).enumerate();
+    let mut flows: Vec<_> = caches
+        .flat_map(|(pair, all)| all.iter().map(move |it| (pair, it)))
+        .collect();
+    flows.sort_by_key(|(_, it)| core::cmp::Reverse(it.bytes));
+    for (pair, it) in flows {
         let key = &it.key;
         let [from, to] = match key.addresses() {
             Some(both) => [0, 1].map(|it| {
@@ -150,7 +158,7 @@ fn flows(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failu
             fabric.full_name(key.origin.index())
         };
         table.row(cells! {
-            &*port, protocol_name(key.protocol).unwrap_or("other"), &*from, &*to,
+            &*port, pair, protocol_name(key.protocol).unwrap_or("other"), &*from, &*to,
             LANE_MARKS[usize::from(it.verdict.lane)].0, &*verdict_of(fabric, it), it.packets, it.bytes,
             it.took.as_nanos().checked_div(it.sent), (it.sent > 0).then_some(it.longest)
         });
@@ -245,6 +253,39 @@ fn poll(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<The
         path.fabric.cards[card].is_polled = state == "on";
         Ok(format!("polling of {name} is {state}"))
     })
+}
+
+fn dedicate(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
+    let count = call.number(0).unwrap_or(0) as usize;
+    around.with(|network: &mut Network, around| network.dedicate_cores(around, count))?;
+    match count {
+        0 => report.text("").line("the control loop forwards all frames"),
+        _ => report
+            .text("")
+            .line(format_args!("cores that forward: {count}; see netio cores")),
+    };
+    Ok(Then::Done)
+}
+
+fn cores(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
+    let mut table = report.table(
+        "forwarding cores",
+        columns![pair cards flows forwarded handed_over],
+    );
+    let Some(fabric) = fabric(around) else {
+        return Ok(());
+    };
+    for (rank, core) in fabric.cores.iter().enumerate() {
+        let cards: Vec<_> = core.cards().map(|it| fabric.full_name(it)).collect();
+        table.row(cells![
+            rank + 1,
+            &*cards.join(" "),
+            core.flows().len(),
+            core.forwarded(),
+            core.handed_over
+        ]);
+    }
+    Ok(())
 }
 
 fn measure(_: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {

@@ -1,0 +1,205 @@
+//! The values of settings: what each may be, and how it is read.
+
+use super::*;
+
+pub(super) fn parse_switch(value: &str) -> Result<bool, &'static str> {
+    match value {
+        "1" => Ok(true),
+        "0" => Ok(false),
+        _ => Err("must be 0 or 1"),
+    }
+}
+
+pub(super) fn parse_on(value: &str) -> Result<bool, &'static str> {
+    match value {
+        "on" => Ok(true),
+        "off" => Ok(false),
+        _ => Err("must be on or off"),
+    }
+}
+
+pub(super) fn parse_digest(value: &str) -> Result<Digest, &'static str> {
+    let mut digest = Digest::default();
+    let bytes = parse_hex(value, &mut digest).map_or(0, |bytes| bytes.len());
+    match bytes == digest.len() {
+        true => Ok(digest),
+        false => Err("must be a SHA-256: 64 hexadecimal digits"),
+    }
+}
+
+pub(super) fn parse_digests(value: &str) -> Result<Vec<Digest, NATIVE_PROGRAMS_MAX>, &'static str> {
+    let mut digests = Vec::new();
+    for digest in value.split(',') {
+        let added = digests.push(parse_digest(digest)?);
+        added.map_err(|_| "at most 24 programs can be named")?;
+    }
+    Ok(digests)
+}
+
+pub(super) fn parse_level(value: &str) -> Result<u8, &'static str> {
+    let level = value.parse().ok().filter(|level| *level <= 3);
+    level.ok_or("must be 0, 1, 2 or 3")
+}
+
+pub(super) fn parse_cloud(value: &str) -> Result<bool, &'static str> {
+    match value {
+        "nocloud" | "off" => Ok(value != "off"),
+        _ => Err("must be nocloud or off"),
+    }
+}
+
+pub(super) fn parse_name(value: &str) -> Result<HostName, &'static str> {
+    let name = HostName::cut_from(value);
+    let is_part = |byte: u8| byte.is_ascii_alphanumeric() || b"-.".contains(&byte);
+    match !value.is_empty() && !name.is_cut() && value.bytes().all(is_part) {
+        true => Ok(name),
+        false => Err("must be at most 63 letters, digits, - and ."),
+    }
+}
+
+pub(super) fn parse_store(value: &str) -> Result<bool, &'static str> {
+    match value {
+        "open" => Ok(true),
+        "token" => Ok(false),
+        _ => Err("must be open or token"),
+    }
+}
+
+pub(super) fn parse_url(value: &str) -> Result<Text<URL_BYTES_MAX>, &'static str> {
+    let url = Text::cut_from(value);
+    let has_scheme = value.starts_with("http://") || value.starts_with("https://");
+    match has_scheme && !url.is_cut() {
+        true => Ok(url),
+        false => Err("must be a URL such as http://10.0.0.3:9093/alerts"),
+    }
+}
+
+/// Only the levels are checked; whoever sends to it reads the rest.
+pub(super) fn parse_syslog(value: &str) -> Result<Text<SYSLOG_BYTES_MAX>, &'static str> {
+    let target = Text::cut_from(value);
+    if let Some((_, levels)) = value.split_once(',') {
+        Levels::parse(levels)?;
+    }
+    match target.is_cut() {
+        true => Err("is too long"),
+        false => Ok(target),
+    }
+}
+
+pub(super) fn parse_on_panic(value: &str) -> Result<OnPanic, &'static str> {
+    match value {
+        "reboot" => Ok(OnPanic::Reboot),
+        "halt" => Ok(OnPanic::Halt),
+        _ => Err("must be reboot or halt"),
+    }
+}
+
+pub(super) fn parse_keymap(value: &str) -> Result<Keymap, &'static str> {
+    match value {
+        "us" => Ok(Keymap::Us),
+        "de" => Ok(Keymap::De),
+        "fr" => Ok(Keymap::Fr),
+        _ => Err("must be us, de or fr"),
+    }
+}
+
+pub(super) fn parse_shell(value: &str) -> Result<ShellMode, &'static str> {
+    match value {
+        "interactive" => Ok(ShellMode::Interactive),
+        "framed" => Ok(ShellMode::Framed),
+        "framed-json" => Ok(ShellMode::FramedJson),
+        _ => Err("must be interactive, framed or framed-json"),
+    }
+}
+
+pub(super) fn parse_address_source(value: &str) -> Result<AddressSource, &'static str> {
+    match value {
+        "dhcp" => Ok(AddressSource::Dhcp),
+        "off" => Ok(AddressSource::Off),
+        _ => parse_fixed(value),
+    }
+}
+
+fn parse_fixed(value: &str) -> Result<AddressSource, &'static str> {
+    let reason = "must be dhcp, off or an address such as 10.0.0.2/24";
+    let (address, prefix) = value.split_once('/').ok_or(reason)?;
+    let address = address.parse().map_err(|_| reason)?;
+    let prefix = prefix.parse().map_err(|_| reason)?;
+    match is_station(address) && (1..=32).contains(&prefix) {
+        true => Ok(AddressSource::Fixed { address, prefix }),
+        false => Err("not a host address"),
+    }
+}
+
+pub(super) fn parse_gateway(value: &str) -> Result<Option<Ipv4Addr>, &'static str> {
+    match value.parse() {
+        Ok(address) if is_station(address) => Ok(Some(address)),
+        Err(_) if value == "off" => Ok(None),
+        _ => Err("must be off or a router's address such as 10.0.0.1"),
+    }
+}
+
+pub(super) fn parse_name_servers(
+    value: &str,
+) -> Result<Vec<IpAddr, LEASE_ADDRESSES_MAX>, &'static str> {
+    let reason = "must be off or up to 4 addresses, separated by commas";
+    let mut servers = Vec::new();
+    if value == "off" {
+        return Ok(servers);
+    }
+    for word in value.split(',') {
+        let address = word.parse().map_err(|_| reason)?;
+        let is_possible = match address {
+            IpAddr::V4(address) => is_station(address),
+            IpAddr::V6(address) => !address.is_multicast() && !address.is_unspecified(),
+        };
+        if !is_possible || servers.push(address).is_err() {
+            return Err(reason);
+        }
+    }
+    Ok(servers)
+}
+
+pub(super) fn parse_hosts(value: &str) -> Result<HostNames, &'static str> {
+    let reason = "the value is off or up to 4 host names without ports, separated by commas";
+    let mut hosts = HostNames::new();
+    if value == "off" {
+        return Ok(hosts);
+    }
+    for name in value.split(',') {
+        let is_name = name.len() <= DNS_NAME_MAX
+            && name.starts_with(|first: char| first.is_ascii_alphanumeric())
+            && name
+                .bytes()
+                .all(|byte| byte.is_ascii_alphanumeric() || b"-.".contains(&byte));
+        let is_possible = is_name || name.parse::<IpAddr>().is_ok();
+        if !is_possible || hosts.push(Text::cut_from(name)).is_err() {
+            return Err(reason);
+        }
+    }
+    Ok(hosts)
+}
+
+pub(super) fn parse_server_name(value: &str) -> Result<Option<Text<DNS_NAME_MAX>>, &'static str> {
+    let names = parse_hosts(value).ok().filter(|it| it.len() <= 1);
+    Ok(names
+        .ok_or("must be off or the name in the server's certificate")?
+        .first()
+        .cloned())
+}
+
+pub(super) fn parse_time_servers(value: &str) -> Result<TimeServers, &'static str> {
+    let mut servers = Vec::new();
+    if value == "off" {
+        return Ok(Some(servers));
+    }
+    let is_part = |byte: u8| byte.is_ascii_alphanumeric() || b".-:".contains(&byte);
+    for word in value.split(',') {
+        let name = Text::cut_from(word);
+        let is_name = !word.is_empty() && !name.is_cut() && word.bytes().all(is_part);
+        if !is_name || servers.push(name).is_err() {
+            return Err("must be off or up to 4 names or addresses, separated by commas");
+        }
+    }
+    Ok(Some(servers))
+}

@@ -1,0 +1,66 @@
+//! Pollers: threads that never sleep, each on a core of its own.
+//!
+//! Jobs stay away from such a core, unless no other is left for them.
+
+use super::spawn::{Spawn, spawn};
+use super::threads::{PRIORITY_LOW, yield_now};
+use crate::arch::core_local;
+use crate::base::job::{Poll, Polled};
+use crate::base::sync::IrqLock;
+use crate::limits::{CORES_MAX, STACK_BYTES};
+use alloc::vec::Vec;
+use core::sync::atomic::{AtomicU8, Ordering::Relaxed};
+
+/// Work whose thread has not begun yet, with its core.
+static STARTING: IrqLock<Vec<(usize, Poll)>> = IrqLock::new(Vec::new());
+/// Of each core; one that ends may overlap with the next.
+static POLLERS: [AtomicU8; CORES_MAX] = [const { AtomicU8::new(0) }; CORES_MAX];
+
+/// All but the control loop's.
+fn spare_cores() -> impl Iterator<Item = usize> {
+    core_local::online()
+        .map(|(core, _)| core)
+        .filter(|core| *core != 0)
+}
+
+pub fn start(rank: usize, poll: Poll) -> Result<(), &'static str> {
+    let place = spare_cores().count().checked_sub(rank + 1);
+    let core = place.and_then(|it| spare_cores().nth(it));
+    let core = core.ok_or("the machine has too few cores; core 0 is the control loop's")?;
+    STARTING.with(|it| it.push((core, poll)));
+    let wanted = Spawn {
+        name: "poller",
+        priority: PRIORITY_LOW,
+        pinned_to: Some(core),
+        entry: run,
+        argument: core,
+        stack_bytes: STACK_BYTES,
+    };
+    spawn(wanted).map(|_| ()).map_err(|_| {
+        drop(take(core));
+        "cannot start a thread; see threads and mem"
+    })
+}
+
+fn take(core: usize) -> Option<Poll> {
+    STARTING.with(|all| Some(all.remove(all.iter().rposition(|it| it.0 == core)?).1))
+}
+
+fn run(core: usize) {
+    let Some(mut poll) = take(core) else { return };
+    POLLERS[core].fetch_add(1, Relaxed);
+    loop {
+        match poll() {
+            Polled::GoesOn => {}
+            Polled::NeedsLoop => super::jobs::wake_loop(),
+            Polled::Ended => break,
+        }
+        yield_now();
+    }
+    POLLERS[core].fetch_sub(1, Relaxed);
+}
+
+pub(super) fn has_to_itself(core: usize) -> bool {
+    let is_polling = |core: usize| POLLERS[core].load(Relaxed) > 0;
+    is_polling(core) && !spare_cores().all(is_polling)
+}

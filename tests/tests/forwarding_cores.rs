@@ -1,0 +1,190 @@
+//! Cores of their own forward between two Linux hosts, each with a pair of queues of both cards.
+
+use std::io::{Read, Write};
+use std::net::{TcpListener, TcpStream, UdpSocket};
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use rayos_tests::lab::guest::Guest;
+use rayos_tests::poll;
+use xtask::namespace::Namespace;
+use xtask::qemu::devices::{Backend, Device};
+use xtask::qemu::{Boot, Display, Shape};
+
+const WITHIN: Duration = Duration::from_secs(60);
+const FLOWS: u16 = 32;
+const DATAGRAMS: u8 = 20;
+
+/// The node is 10.0.0.9 on the first card; the hosts are 10.0.0.1 and 10.0.0.2.
+struct Site {
+    node: Guest,
+    hosts: [Namespace; 2],
+}
+
+impl Site {
+    fn boot(has_rss: bool) -> Result<Self> {
+        let hosts = [Namespace::new()?, Namespace::new()?];
+        let mut shape = Shape::new(Boot::Pvh)
+            .display(Display::Absent)
+            .cores(3)
+            .memory_mib(256);
+        for card in 0..2 {
+            let tap = format!("tap{card}");
+            hosts[0].add_tap_with(&tap, "multi_queue")?;
+            let address = format!("52:54:00:00:00:0{card}");
+            let device =
+                Device::network(&format!("net{card}"), Backend::QueuedTap(tap, 3), &address);
+            shape = shape.virtio(device.with("mq").feature("rss", has_rss));
+        }
+        let shape = shape.in_namespace(hosts[0].file());
+        let mut node = Guest::boot_plain(&shape.setting("ip=10.0.0.9/24 services=echo"))?;
+        hosts[0].move_link("tap1", &hosts[1])?;
+        for (side, host) in hosts.iter().enumerate() {
+            host.ip(&format!("addr add 10.0.0.{}/24 dev tap{side}", side + 1))?;
+        }
+        node.ask("network create n --uplink eth0 --uplink eth1")?;
+        node.ask("netio dedicate 2")?;
+        Ok(Self { node, hosts })
+    }
+
+    /// Sends numbered datagrams to a port; says whether all came, and fails if they came out of order.
+    fn is_passed(&self, port: u16, patience: Duration) -> Result<bool> {
+        let receiver = self.hosts[1].within(|| UdpSocket::bind(("10.0.0.2", port)))??;
+        let sender = self.hosts[0].within(|| UdpSocket::bind("10.0.0.1:4000"))??;
+        receiver.set_read_timeout(Some(patience))?;
+        for number in 0..DATAGRAMS {
+            sender.send_to(&[number], ("10.0.0.2", port))?;
+        }
+        for number in 0..DATAGRAMS {
+            let mut got = [0];
+            if receiver.recv(&mut got).is_err() {
+                return Ok(false);
+            }
+            ensure!(
+                got == [number],
+                "port {port}: {got:?} came in place of {number}"
+            );
+        }
+        Ok(true)
+    }
+
+    fn expect_flows(&self) -> Result<()> {
+        (5000..5000 + FLOWS).try_for_each(|port| {
+            ensure!(
+                self.is_passed(port, WITHIN)?,
+                "port {port} has lost datagrams"
+            );
+            Ok(())
+        })
+    }
+
+    /// Four MiB over TCP to the second host, and a line to the node itself.
+    fn expect_streams(&self) -> Result<()> {
+        let bytes: Vec<u8> = (0..1u32 << 20).flat_map(u32::to_le_bytes).collect();
+        let connect = |to: &str| -> Result<_> {
+            let to = to.parse()?;
+            let stream = self.hosts[0].within(|| TcpStream::connect_timeout(&to, WITHIN))??;
+            stream.set_read_timeout(Some(WITHIN))?;
+            stream.set_write_timeout(Some(WITHIN))?;
+            Ok(stream)
+        };
+        let listener = self.hosts[1].within(|| TcpListener::bind("10.0.0.2:0"))??;
+        let mut sender = connect(&listener.local_addr()?.to_string())?;
+        let (mut receiver, mut got) = (listener.accept()?.0, vec![0; bytes.len()]);
+        receiver.set_read_timeout(Some(WITHIN))?;
+        std::thread::scope(|scope| {
+            scope.spawn(|| sender.write_all(&bytes));
+            receiver.read_exact(&mut got)
+        })?;
+        ensure!(got == bytes, "the stream was changed");
+        let (mut echo, mut line) = (connect("10.0.0.9:7")?, [0; 5]);
+        echo.write_all(b"hello")?;
+        echo.read_exact(&mut line)?;
+        ensure!(line == *b"hello");
+        Ok(())
+    }
+
+    fn forwarded(&mut self) -> Result<Vec<u64>> {
+        let cores = self.node.ask("netio cores")?;
+        let counts = cores.column("forwarding cores", "forwarded")?;
+        counts
+            .iter()
+            .map(|it| it.as_u64().context("no count"))
+            .collect()
+    }
+}
+
+#[test]
+fn flows_stay_on_their_cores_in_order_and_obey_rules_and_resets() -> Result<()> {
+    let mut site = Site::boot(true)?;
+    site.expect_streams()?;
+    let before = site.forwarded()?;
+    site.expect_flows()?;
+    let after = site.forwarded()?;
+    let [one, two] = [0, 1].map(|core| (after[core] - before[core]) / u64::from(DATAGRAMS));
+    ensure!(
+        one > 0 && two > 0 && one + two + 1 >= FLOWS.into(),
+        "{before:?}, then {after:?}"
+    );
+    let flows = site.node.ask("netio flows | where to=10.0.0.2:5000")?;
+    ensure!(
+        flows.column("flows", "pair")?.len() == 2,
+        "not one core and the loop know a flow"
+    );
+
+    ensure!(site.is_passed(5000, WITHIN)?);
+    site.node.ask("firewall add deny udp port 5000")?;
+    ensure!(
+        !site.is_passed(5000, Duration::from_millis(500))?,
+        "a core keeps an old verdict"
+    );
+    site.node.ask("firewall remove 1")?;
+
+    let reset = site.node.ask("recover run reset-network")?;
+    ensure!(reset.fields("action")?.contains_key("target"), "{reset:?}");
+    poll::until("frames on a core after the reset", WITHIN, || {
+        let before = site.forwarded()?;
+        Ok(
+            (site.is_passed(5001, Duration::from_secs(1))? && site.forwarded()? != before)
+                .then_some(()),
+        )
+    })?;
+    ensure!(
+        site.node
+            .attempt("netio dedicate 3")?
+            .1
+            .contains("enough queues")
+    );
+    site.node.ask("netio dedicate 0")?;
+    site.expect_streams()?;
+    site.node.is_well()
+}
+
+#[test]
+fn a_burst_that_overflows_the_rings_stalls_no_flow() -> Result<()> {
+    let site = Site::boot(true)?;
+    site.expect_flows()?;
+    let sender = site.hosts[0].within(|| UdpSocket::bind("10.0.0.1:0"))??;
+    sender.set_nonblocking(true)?;
+    for port in (10_000..18_000).cycle().take(40_000) {
+        // Most are dropped; that is the point.
+        let _ = sender.send_to(&[0; 200], ("10.0.0.2", port));
+    }
+    (5000..5000 + FLOWS).try_for_each(|port| {
+        poll::until("a flow", WITHIN, || {
+            Ok(site
+                .is_passed(port, Duration::from_secs(1))
+                .unwrap_or(false)
+                .then_some(()))
+        })
+    })
+}
+
+#[test]
+fn without_rss_the_device_chooses_the_pair() -> Result<()> {
+    let mut site = Site::boot(false)?;
+    site.expect_streams()?;
+    site.expect_flows()?;
+    ensure!(site.forwarded()?.iter().sum::<u64>() > 0);
+    site.node.is_well()
+}
