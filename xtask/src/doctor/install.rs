@@ -14,6 +14,9 @@ use crate::process;
 
 const RUSTUP_WITHIN: Duration = Duration::from_secs(10 * 60);
 const APT_WITHIN: Duration = Duration::from_secs(30 * 60);
+const ANSWER_WITHIN: Duration = Duration::from_secs(60);
+const QEMU: &str = "qemu-system-x86";
+const QEMU_UTILITIES: &str = "qemu-utils";
 
 /// What has to be done, in this order.
 #[derive(Debug, Default)]
@@ -65,8 +68,17 @@ impl Plan {
         }
         if !self.packages.is_empty() {
             apt_get(&["update"], system)?;
-            let install = ["install", "-y", "--no-install-recommends"];
-            apt_get(&[&install[..], &self.packages[..]].concat(), system)?;
+            let mut install = vec!["install", "-y", "--no-install-recommends"];
+            install.extend(&self.packages);
+            let utilities = match self.packages.contains(&QEMU) {
+                true => matching_utilities(&policy(QEMU)?, &policy(QEMU_UTILITIES)?),
+                false => None,
+            };
+            if let Some(package) = &utilities {
+                eprintln!("{QEMU_UTILITIES} must have QEMU's version; installing {package}");
+                install.extend(["--allow-downgrades", package]);
+            }
+            apt_get(&install, system)?;
         }
         if self.wants_linux_kernel {
             linux::fetch_kernel()?;
@@ -81,6 +93,25 @@ impl Plan {
             }
         }
     }
+}
+
+/// The installed and the available versions of a package.
+fn policy(package: &str) -> anyhow::Result<String> {
+    let mut command = Command::new("apt-cache");
+    command.env("LC_ALL", "C").args(["policy", package]);
+    Ok(process::ask(&mut command, Deadline::after(ANSWER_WITHIN))?.stdout)
+}
+
+/// `qemu-utils=VERSION`, if another version is installed. One from backports conflicts with the release's QEMU, and apt
+/// would remove it or give up.
+fn matching_utilities(qemu_policy: &str, utilities_policy: &str) -> Option<String> {
+    let version = |policy: &str, label: &str| {
+        let found = policy.lines().find_map(|it| it.trim().strip_prefix(label));
+        found.filter(|it| *it != "(none)").map(String::from)
+    };
+    let wanted = version(qemu_policy, "Candidate: ")?;
+    (version(utilities_policy, "Installed: ")? != wanted)
+        .then(|| format!("{QEMU_UTILITIES}={wanted}"))
 }
 
 fn apt_get(arguments: &[&str], system: &System) -> anyhow::Result<()> {
@@ -145,6 +176,24 @@ mod tests {
             1
         );
         assert!(plan.packages.contains(&"llvm-22"));
+    }
+
+    #[test]
+    fn utilities_of_another_version_follow_qemu() {
+        let policy = |installed: &str, candidate: &str| {
+            format!("name:\n  Installed: {installed}\n  Candidate: {candidate}\n")
+        };
+        let qemu = policy("(none)", "1:7.2-7");
+        assert_eq!(
+            matching_utilities(&qemu, &policy("1:10.0-2~bpo12", "1:10.0-2~bpo12")).as_deref(),
+            Some("qemu-utils=1:7.2-7")
+        );
+        for installed in ["(none)", "1:7.2-7"] {
+            assert_eq!(
+                matching_utilities(&qemu, &policy(installed, "1:7.2-7")),
+                None
+            );
+        }
     }
 
     #[test]
