@@ -29,6 +29,14 @@ pub fn closest<'a>(word: &str, candidates: impl IntoIterator<Item = &'a str>) ->
     best
 }
 
+/// Is it the known word, or one slip away from it?
+pub fn is_near(word: &str, known: &str) -> bool {
+    word.len().abs_diff(known.len()) <= 1
+        && letters(word)
+            .zip(letters(known))
+            .is_some_and(|(word, known)| distance(&word, &known) <= 1)
+}
+
 /// Short words turn into each other too easily to allow many.
 const fn allowed_slips(length: usize) -> usize {
     match length {

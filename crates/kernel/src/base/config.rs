@@ -209,10 +209,7 @@ impl Config {
             None => Err("not a key=value setting"),
         };
         if let Err(reason) = result {
-            let word = match token::is_secret(word) {
-                true => token::redacted(word),
-                false => Text::cut_from(word),
-            };
+            let word = token::redacted(word);
             if self.problems.push(Problem { word, reason }).is_err() {
                 self.problems_more += 1;
             }

@@ -1,5 +1,6 @@
 //! Secrets in the configuration, which are never shown.
 
+use crate::base::closest::is_near;
 use crate::base::digest::{Digest, sha256};
 use crate::base::fixed::Text;
 use crate::limits::TOKEN_BYTES_MAX;
@@ -12,13 +13,7 @@ pub const TOKEN_BYTES_MIN: usize = 8;
 /// What stands in place of a secret wherever settings are shown.
 pub const HIDDEN: &str = "(hidden)";
 /// Settings whose values are secrets.
-const KEYS: [&str; 5] = [
-    "token=",
-    "tpm-owner=",
-    "cluster-key=",
-    "disk-key=",
-    "ntp-key=",
-];
+const KEYS: [&str; 5] = ["token", "tpm-owner", "cluster-key", "disk-key", "ntp-key"];
 /// Makes trying out tokens against a published fingerprint slower.
 const FINGERPRINT_ROUNDS: usize = 4096;
 
@@ -102,42 +97,37 @@ impl fmt::Debug for Secret {
     }
 }
 
-/// Is the word a setting that must not be shown?
-pub fn is_secret(word: &str) -> bool {
-    KEYS.iter().any(|key| word.starts_with(key))
-}
-
-/// Does the text name such a setting?
+/// Does the text name a setting that must not be shown?
 pub fn is_told_in(text: &str) -> bool {
-    KEYS.iter().any(|key| text.contains(key))
+    first_secret(text).is_some()
 }
 
 /// Settings as they may be shown: the value of each secret is replaced.
 pub fn redacted<const N: usize>(settings: &str) -> Text<N> {
-    let mut shown = Text::new();
-    for (index, line) in settings.split('\n').enumerate() {
-        if index > 0 {
-            shown.push_cut("\n");
-        }
-        let mut rest = line;
-        while let Some((at, key)) = first_key(rest) {
-            let (before, secret) = rest.split_at(at);
-            let end = secret.find(char::is_whitespace).unwrap_or(secret.len());
-            // Writing to a `Text` cuts and never fails.
-            let _ = write!(shown, "{before}{key}{HIDDEN}");
-            rest = &secret[end..];
-        }
-        shown.push_cut(rest);
+    let (mut shown, mut rest) = (Text::new(), settings);
+    while let Some(at) = first_secret(rest) {
+        let (before, secret) = rest.split_at(at);
+        let end = secret.find(char::is_whitespace).unwrap_or(secret.len());
+        // Writing to a `Text` cuts and never fails.
+        let _ = write!(shown, "{before}{HIDDEN}");
+        rest = &secret[end..];
     }
+    shown.push_cut(rest);
     shown
 }
 
-/// Where the first secret's key begins, and which one it is.
-fn first_key(text: &str) -> Option<(usize, &'static str)> {
-    // Most texts have none, and a sign is found faster than a word.
-    text.contains('=').then_some(())?;
-    let places = KEYS.iter().filter_map(|key| Some((text.find(key)?, *key)));
-    places.min()
+/// Where the value of the first secret begins. A misspelt key counts: its value is the real secret.
+fn first_secret(text: &str) -> Option<usize> {
+    let is_key = |before: &str| {
+        let mut words = before.rsplit(|it: char| !it.is_ascii_alphabetic() && !"-_".contains(it));
+        let word = words.next().unwrap_or_default();
+        KEYS.iter()
+            .any(|key| word.ends_with(key) || is_near(word, key))
+    };
+    let (at, _) = text
+        .match_indices('=')
+        .find(|(at, _)| is_key(&text[..*at]))?;
+    Some(at + 1)
 }
 
 #[cfg(test)]
@@ -219,6 +209,11 @@ mod tests {
                 "a\ntoken=(hidden)\nb token=(hidden)\n",
             ),
             ("debug=1", "debug=1"),
+            (
+                "tokn=a TOKEN=b cluster_key=c diskkey=d ?access_token=e",
+                "tokn=(hidden) TOKEN=(hidden) cluster_key=(hidden) diskkey=(hidden) ?access_token=(hidden)",
+            ),
+            ("ssh-key=a ntp=b tpm=on ü=c", "ssh-key=a ntp=b tpm=on ü=c"),
             (
                 "tpm-owner=hunter2 token=secret-secret",
                 "tpm-owner=(hidden) token=(hidden)",

@@ -90,6 +90,8 @@ fn a_token_is_kept_and_a_bad_one_is_not_shown() {
     let config = Config::parse("token=tooshor");
     assert_eq!(config.token, None);
     assert_eq!(config.problems[0].word.as_str(), "token=(hidden)");
+    let config = Config::parse("clustr-key=0123456789abcdef");
+    assert_eq!(config.problems[0].word.as_str(), "clustr-key=(hidden)");
 }
 
 #[test]

@@ -38,7 +38,7 @@ pub fn translate([meta, network, user]: &Files) -> Result<Vec<String>, &'static 
     }
     // With a blank in it, a secret would be shown in part; an empty value is reported.
     let word = |(key, value): (&str, String)| {
-        // cloud-init's own keys have underscores, and as an unknown key, `cluster_key` would be shown with its value.
+        // cloud-init's own keys have underscores.
         let key = key.replace('_', "-");
         match value.contains(char::is_whitespace) {
             true => format!("{key}="),
