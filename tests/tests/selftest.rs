@@ -49,7 +49,7 @@ fn is_proved(outcome: &Outcome) -> anyhow::Result<()> {
     ensure!(outcome.failed == 0, "{outcome:?}");
     ensure!(outcome.passed > 0, "{outcome:?}");
     ensure!(
-        outcome.report.fields(TITLE)?["first_failure"].is_null(),
+        outcome.report.fields(TITLE)?["first_failure"] == "none",
         "{outcome:?}"
     );
     Ok(())

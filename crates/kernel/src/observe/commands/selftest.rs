@@ -60,13 +60,14 @@ fn status(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Fail
         "" => Value::Text("none"),
         name => name.into(),
     };
+    let first_failure = view.first_failure.map_or(Value::Text("none"), Value::Count);
     report
         .fields("self test")
         .value("test", name)
         .value("running", view.is_running)
         .count("passed", view.passed)
         .count("failed", view.failed)
-        .value("first_failure", view.first_failure)
+        .value("first_failure", first_failure)
         .count("switches", view.switches);
     Ok(())
 }
