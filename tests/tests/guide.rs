@@ -238,6 +238,11 @@ fn whoever_follows_the_guides_gets_what_they_promise() {
     let copy = Copy::new(&changes);
     let paths = changes.iter().map(|(path, _)| path.as_str());
     copy.check_format(paths.filter(|path| path.ends_with(".rs")));
+    if !form::is_long() {
+        return form::say_skipped(
+            "building the result, which takes minutes; `cargo xtask test --long` builds it",
+        );
+    }
     copy.cargo(&["test", "-p", "rayos-kernel", "--lib", "reminders"], &[]);
     // The new ones, and those that list commands and limits: one command more changes no other answer.
     let chosen = [("RAYOS_SCENARIO", "reminders,clock,help,limits,status")];
