@@ -19,8 +19,8 @@ use crate::workspace;
 /// Names a kernel to boot instead of the one that would be built.
 pub const KERNEL_VARIABLE: &str = "RAYOS_KERNEL";
 
-/// The first build compiles the core library and every dependency, perhaps after fetching them.
-const BUILD_WITHIN: Duration = Duration::from_secs(30 * 60);
+/// The first build compiles the core library and every dependency, perhaps after fetching them, and beside the host's tests.
+const BUILD_WITHIN: Duration = Duration::from_secs(60 * 60);
 
 /// What the kernel is built from, relative to the root of the checkout.
 const SOURCES: &[&str] = &[

@@ -3,7 +3,9 @@
 mod libtest;
 mod stage;
 
+use std::panic::resume_unwind;
 use std::process::{Command, ExitCode};
+use std::thread;
 use std::time::Instant;
 
 use crate::delegate;
@@ -45,16 +47,22 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
         doctor::provide(purposes)?;
     }
     let mut tally = Tally::default();
+    // For minutes, each of the large compilations uses only one core.
+    let kernel_build =
+        (!options.host_only).then(|| thread::spawn(|| kernel::ensure(Build::Release)));
 
     let mut host = cargo_test(options);
     host.args(["--workspace", "--exclude", MACHINE_TESTS]);
     finish(&mut host, options);
-    tally.add(stage::run("host", &mut host, Detail::Binaries)?);
+    let on_host = stage::run("host", &mut host, Detail::Binaries);
+    // Before any error returns, so that no compiler is left running.
+    let built = kernel_build.map(|it| it.join().unwrap_or_else(|panic| resume_unwind(panic)));
+    tally.add(on_host?);
 
-    if !options.host_only {
+    if let Some(built) = built {
         // What takes minutes the first time is built here and not within a test, where it would look like a hang.
         let prepared = delegate::prepare().and_then(|()| image::prepare());
-        match prepared.and_then(|()| kernel::ensure(Build::Release)) {
+        match prepared.and(built) {
             Ok(kernel) => {
                 let mut machine = cargo_test(options);
                 machine
@@ -99,7 +107,7 @@ fn cargo_test(options: &Options) -> Command {
 
 /// Adds what goes to the test binaries themselves.
 fn finish(command: &mut Command, options: &Options) {
-    let cores = std::thread::available_parallelism().map_or(1, |cores| cores.get());
+    let cores = thread::available_parallelism().map_or(1, |cores| cores.get());
     command.args(["--", "--test-threads", &cores.to_string()]);
     command.args(&options.filter);
 }
