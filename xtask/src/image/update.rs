@@ -64,7 +64,7 @@ fn secret(file: &Path) -> Result<[u8; 32]> {
     let bytes = fs::read(file).with_context(|| format!("cannot read {}", file.display()))?;
     bytes
         .try_into()
-        .map_err(|_| anyhow!("{} is no key of 32 bytes", file.display()))
+        .map_err(|_| anyhow!("{} is not a 32-byte key", file.display()))
 }
 
 pub fn setting(secret: &[u8; 32]) -> String {
@@ -85,7 +85,7 @@ pub fn stripped(kernel: &Path) -> Result<Vec<u8>> {
 pub fn package(kernel: &[u8], name: &str, secret: &[u8; 32]) -> Result<Vec<u8>> {
     ensure!(
         (1..=NAME_BYTES).contains(&name.len()) && name.bytes().all(|it| it.is_ascii_graphic()),
-        "the name must have 1 to {NAME_BYTES} ASCII characters, and no blanks"
+        "the name must have 1 to {NAME_BYTES} ASCII characters without spaces"
     );
     let signed = [
         b"RAYOS PACKAGE 1\0",
