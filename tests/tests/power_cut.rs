@@ -22,7 +22,9 @@ use xtask::workspace::Scratch;
 
 const MEBIBYTES: u64 = 32;
 const WITHIN: Duration = Duration::from_secs(60);
-/// The machine lives at most so long behind its boot.
+/// A life begins with fewer acts than this that are not cut short, so that a slow host too has something to lose.
+const UNCUT_ACTS_BELOW: u64 = 4;
+/// The machine lives at most so long after these.
 const LIFE_MS_MAX: u64 = 150;
 /// Machines that live and die side by side.
 const LANES: u64 = 2;
@@ -65,19 +67,37 @@ fn prepare(disk: &Device) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Runs acts until the time is over, and kills the machine; what was acknowledged, and what may be.
-fn live(guest: &mut Guest, state: &mut State, prng: &mut Prng) -> anyhow::Result<Option<Act>> {
+/// Runs an act; returns it if it was not acknowledged in time.
+fn attempt(
+    guest: &mut Guest,
+    state: &mut State,
+    prng: &mut Prng,
+    within: Duration,
+) -> anyhow::Result<Option<Act>> {
+    let act = state.choose(prng);
+    match guest.session.run_within(&act.command(), within) {
+        Ok(answer) => {
+            ensure!(answer.ok, "{}: {}", act.command(), answer.output);
+            state.apply(&act);
+            Ok(None)
+        }
+        Err(Failure::TimedOut { .. }) => Ok(Some(act)),
+        Err(failure) => bail!("{}: {failure}", act.command()),
+    }
+}
+
+/// Runs `uncut` acts, then more until the time is over; returns the one that is running then.
+fn live(guest: &mut Guest, state: &mut State, prng: &mut Prng, uncut: u64) -> anyhow::Result<Act> {
+    for _ in 0..uncut {
+        if let Some(act) = attempt(guest, state, prng, WITHIN)? {
+            bail!("{}: no answer", act.command());
+        }
+    }
     let end = Instant::now() + Duration::from_millis(prng.below(LIFE_MS_MAX));
     loop {
-        let act = state.choose(prng);
         let left = end.saturating_duration_since(Instant::now());
-        match guest.session.run_within(&act.command(), left) {
-            Ok(answer) => {
-                ensure!(answer.ok, "{}: {}", act.command(), answer.output);
-                state.apply(&act);
-            }
-            Err(Failure::TimedOut { .. }) => return Ok(Some(act)),
-            Err(failure) => bail!("{}: {failure}", act.command()),
+        if let Some(running) = attempt(guest, state, prng, left)? {
+            return Ok(running);
         }
     }
 }
@@ -138,7 +158,7 @@ fn lane(seed: u64, cuts: u64, model: Option<Model>) -> anyhow::Result<()> {
     prepare(&disk)?;
     let mut prng = Prng::new(seed);
     let mut state = State::default();
-    let (mut running, mut acknowledged) = (None, 0);
+    let mut running = None;
     for cut in 0..=cuts {
         let context = || format!("seed {seed}, after {cut} cuts");
         let mut guest = boot(&disk).with_context(context)?;
@@ -146,17 +166,13 @@ fn lane(seed: u64, cuts: u64, model: Option<Model>) -> anyhow::Result<()> {
         settle(&mut guest, &mut state, running.as_ref()).with_context(context)?;
         is_sound(&mut guest).with_context(context)?;
         if cut < cuts {
-            running = live(&mut guest, &mut state, &mut prng).with_context(context)?;
-            acknowledged = state.acts();
+            let uncut = cut % UNCUT_ACTS_BELOW;
+            running = Some(live(&mut guest, &mut state, &mut prng, uncut).with_context(context)?);
         }
         // Dropping the guest kills QEMU.
     }
     // What the cuts have left was repaired at the last boot.
     Exchange::of(&image)?.check()?;
-    ensure!(
-        acknowledged > cuts,
-        "only {acknowledged} acts were acknowledged"
-    );
     Ok(())
 }
 
