@@ -161,7 +161,7 @@ pub(super) fn parse_name_servers(
 }
 
 pub(super) fn parse_hosts(value: &str) -> Result<HostNames, &'static str> {
-    let reason = "the value is off or up to 4 host names without ports, separated by commas";
+    let reason = "must be off or up to 4 host names without ports, separated by commas";
     let mut hosts = HostNames::new();
     if value == "off" {
         return Ok(hosts);
