@@ -17,6 +17,7 @@ use super::chunk::CHUNK_BYTES;
 use super::error::{Outcome, StoreError};
 use super::map::{Arena, Extent, Map};
 use super::node::{Node, PATIENCE};
+use super::objects::Object;
 pub use crate::cluster::store::state::value::Hash as Catalog;
 use crate::subsystem::question;
 use alloc::boxed::Box;
@@ -77,9 +78,32 @@ pub fn under<'a>(catalog: &'a Catalog, prefix: &str) -> impl Iterator<Item = (&'
     })
 }
 
-/// Which chunks are in use; both lists are in order, and neither has the rest of the arena.
+/// The extents of each object, part and draft, and whether all replicas have confirmed them.
+fn objects(catalog: &Catalog) -> impl Iterator<Item = Outcome<(Vec<Extent>, bool)>> {
+    catalog.iter().filter_map(|(field, value)| match field {
+        [b'o' | b'p', b'/', ..] => {
+            Some(decode::<Object>(value).map(|(it, _)| (it.extents, it.is_confirmed)))
+        }
+        [b'w', b'/', ..] => Some(decode(value).map(|(extents, _)| (extents, false))),
+        _ => None,
+    })
+}
+
+/// The extent of the object, part or draft that has the chunk.
+pub fn object_at(catalog: &Catalog, chunk: u64) -> Outcome<Option<Extent>> {
+    for record in objects(catalog) {
+        if let Some(extent) = record?.0.iter().find(|it| it.chunks().contains(&chunk)) {
+            return Ok(Some(*extent));
+        }
+    }
+    Ok(None)
+}
+
+/// Which chunks are in use; the lists are in order, and none has the rest of the arena.
 pub struct Space {
     pub used: Vec<Range<u64>>,
+    /// The used ones in which a replica may have missed a write: all but those of confirmed objects.
+    pub unconfirmed: Vec<Range<u64>>,
     pub free: Vec<Range<u64>>,
     pub arena: Arena,
 }
@@ -88,39 +112,44 @@ impl Space {
     pub fn of(catalog: &Catalog) -> Outcome<Self> {
         let map: Map = get(catalog, MAP)?.ok_or(StoreError::NoCatalog)?;
         let rest = get(catalog, NEXT)?.unwrap_or(0)..map.arena.end;
-        let mut ranges: Vec<_> = map.volumes.values().map(|it| it.extent.chunks()).collect();
-        for (field, value) in catalog.iter() {
-            if matches!(field, [b'o' | b'p' | b'w', b'/', ..]) {
-                ranges.extend(decode::<Vec<Extent>>(value)?.0.iter().map(Extent::chunks));
+        let mut unconfirmed: Vec<_> = map.volumes.values().map(|it| it.extent.chunks()).collect();
+        let mut used = Vec::new();
+        for record in objects(catalog) {
+            let (extents, is_confirmed) = record?;
+            match is_confirmed {
+                true => used.extend(extents.iter().map(Extent::chunks)),
+                false => unconfirmed.extend(extents.iter().map(Extent::chunks)),
             }
         }
-        ranges.push(rest.clone());
-        ranges.retain(|it| !it.is_empty());
-        ranges.sort_unstable_by_key(|it| it.start);
-        let (mut space, mut end) = (
-            Self {
-                used: Vec::new(),
-                free: Vec::new(),
-                arena: map.arena,
-            },
-            0,
-        );
-        for range in ranges {
-            space
-                .free
-                .extend((end < range.start).then_some(end..range.start));
-            end = range.end;
-            match space.used.last_mut() {
-                _ if range == rest => {}
-                Some(last) if last.end >= range.start => last.end = end,
-                _ => space.used.push(range),
-            }
+        used.extend_from_slice(&unconfirmed);
+        let used = joined(used);
+        let (mut free, mut end) = (Vec::new(), 0);
+        for taken in joined([&used[..], &[rest]].concat()) {
+            free.extend((end < taken.start).then_some(end..taken.start));
+            end = taken.end;
         }
-        space
-            .free
-            .extend((end < map.chunks).then_some(end..map.chunks));
-        Ok(space)
+        free.extend((end < map.chunks).then_some(end..map.chunks));
+        Ok(Self {
+            used,
+            unconfirmed: joined(unconfirmed),
+            free,
+            arena: map.arena,
+        })
     }
+}
+
+/// In order, with neighbours and overlaps as one range.
+fn joined(mut ranges: Vec<Range<u64>>) -> Vec<Range<u64>> {
+    ranges.retain(|it| !it.is_empty());
+    ranges.sort_unstable_by_key(|it| it.start);
+    ranges.dedup_by(|next, last| {
+        let touches = next.start <= last.end;
+        if touches {
+            last.end = last.end.max(next.end);
+        }
+        touches
+    });
+    ranges
 }
 
 impl Edit<'_> {

@@ -81,6 +81,8 @@ pub struct State {
     pub locks: Vec<(Range<u64>, Weak<()>)>,
     /// Chunks, and when they may be repaired.
     pub damaged: BTreeMap<u64, Instant>,
+    /// Shards that were compared without one of their replicas.
+    pub partly_compared: ShardSet,
     pub served: Slots,
     // For its users.
     pub reads: Slots,

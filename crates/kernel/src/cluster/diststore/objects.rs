@@ -17,7 +17,7 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::ops::Range;
 use md5::{Digest, Md5};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 
 /// Chunks that a reader fetches ahead.
 const READ_AHEAD: usize = 3;
@@ -30,6 +30,14 @@ pub struct Object {
     pub modified_secs: u64,
     /// Header lines that a GET returns.
     pub headers: String,
+    /// Every replica has confirmed all of it, so only a move or a scrub has to look at it again.
+    #[serde(deserialize_with = "false_if_absent")]
+    pub is_confirmed: bool,
+}
+
+/// Records of older kernels end before the field.
+fn false_if_absent<'a, D: Deserializer<'a>>(record: D) -> Result<bool, D::Error> {
+    Ok(bool::deserialize(record).unwrap_or(false))
 }
 
 #[derive(Clone, Default)]
@@ -45,7 +53,9 @@ pub struct Draft {
     extent: Extent,
     written: u64,
     md5: Md5,
-    writes: VecDeque<Answer<Outcome<()>>>,
+    /// Each says whether all replicas have confirmed it.
+    writes: VecDeque<Answer<Outcome<bool>>>,
+    is_confirmed: bool,
 }
 
 pub struct Reader {
@@ -202,6 +212,7 @@ impl Draft {
             written: 0,
             md5: Md5::new(),
             writes: VecDeque::new(),
+            is_confirmed: true,
         })
     }
 
@@ -228,16 +239,23 @@ impl Draft {
                 .replicate(span, &blocks, &|_| Ok(()), &mut || false)
                 .await;
             node.count_write(result.is_ok(), span);
-            result?.finish().await;
+            let mut round = result?;
+            round.finish().await;
             drop((slot, field));
-            Ok(())
+            Ok(round.is_unanimous())
         }));
         // Waiting for its own writes gives other uploads their turn.
-        let is_ahead = self.writes.len() >= super::DISTSTORE_TRANSFERS_MAX / 2;
-        match self.writes.pop_front_if(|_| is_ahead) {
-            Some(write) => self.node.outcome(write).await,
-            None => Ok(()),
+        self.wait_for_writes(super::DISTSTORE_TRANSFERS_MAX / 2 - 1)
+            .await
+    }
+
+    async fn wait_for_writes(&mut self, left_max: usize) -> Outcome<()> {
+        while self.writes.len() > left_max
+            && let Some(write) = self.writes.pop_front()
+        {
+            self.is_confirmed &= self.node.outcome(write).await?;
         }
+        Ok(())
     }
 
     pub fn md5(&self) -> [u8; 16] {
@@ -246,15 +264,14 @@ impl Draft {
 
     /// `name` puts the finished object into the catalog.
     pub async fn publish(mut self, headers: String, name: Rc<Namer>) -> Outcome<Object> {
-        while let Some(write) = self.writes.pop_front() {
-            self.node.outcome(write).await?;
-        }
+        self.wait_for_writes(0).await?;
         let (etag, modified_secs) = (Hex(&self.md5()).to_string(), self.node.state().wall_secs);
         let object = Object {
             extents: [self.extent].into(),
             etag,
             modified_secs,
             headers,
+            is_confirmed: self.is_confirmed,
         };
         let (node, published) = (self.node.clone(), object.clone());
         let publish = move |edit: &mut Edit<'_>| {

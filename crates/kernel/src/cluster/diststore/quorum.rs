@@ -111,6 +111,22 @@ impl Round {
         true
     }
 
+    /// Waits for all replicas, and notes it if the comparison leaves one out.
+    pub async fn collect_comparison(&mut self) {
+        self.collect(&|_| false).await;
+        let shard = self.shard();
+        // A damaged chunk has nothing to give.
+        let damaged = self.refusals.iter().filter(|it| **it == Refusal::Damaged);
+        let is_one_silent = self.answers.len() + damaged.count() < shard.holders().count();
+        // Only members are compared with.
+        let is_one_new = shard
+            .moving
+            .is_some_and(|it| Some(it.to) != self.node.member());
+        if is_one_silent || is_one_new {
+            self.node.state().partly_compared.set(self.shard, true);
+        }
+    }
+
     pub fn answer_of(&self, member: Member) -> Option<&Contents> {
         self.answers
             .iter()
@@ -120,6 +136,11 @@ impl Round {
 
     fn has_quorum(&self) -> bool {
         self.shard().is_quorum(&|it| self.answer_of(it).is_some())
+    }
+
+    pub fn is_unanimous(&self) -> bool {
+        let mut holders = self.shard().holders();
+        holders.all(|it| self.answer_of(it).is_some())
     }
 
     pub fn is_covered(&self) -> bool {

@@ -1,9 +1,13 @@
 //! Brings this node's replicas up to date: new, stale and damaged ones.
 //!
 //! A new member compares every chunk with enough old members to meet each majority. That also makes them refuse writers
-//! that do not know of the move; all others write to the new member themselves.
+//! that do not know of the move; all others write to the new member themselves. An old member that may have missed writes
+//! skips the objects that all replicas have confirmed.
+//!
+//! Replicas only fetch. A write that was never answered may be on a single one, so a comparison that has left one out is
+//! repeated when all are there.
 
-use super::catalog::Space;
+use super::catalog::{Space, object_at};
 use super::chunk::{Span, stripes};
 use super::map::{Member, Move};
 use super::node::Node;
@@ -29,8 +33,11 @@ impl Node {
         loop {
             self.pause(Duration::from_millis(LOOK_EVERY.as_millis() << failures))
                 .await;
+            self.resume_comparisons();
             let (own, now_epoch) = (self.state().own, self.map().epoch);
-            let has_work = own.behind.count() + own.unscrubbed.count() > 0 || epoch != now_epoch;
+            let has_work = own.behind.count() + own.unscrubbed.count() > 0
+                || epoch != now_epoch
+                || self.has_archived();
             if has_work && own.disk.is_some_and(|it| it.is_writable) {
                 (epoch, failures) = match self.visit_shards().await {
                     Some(true) => (now_epoch, 0),
@@ -42,6 +49,28 @@ impl Node {
         }
     }
 
+    /// A late write or repair can bring back a shard that was dropped.
+    fn has_archived(&self) -> bool {
+        let (map, stored) = (self.map(), self.state().own.stored);
+        let mut shards = map.shards.iter().enumerate();
+        shards.any(|(index, shard)| stored.has(index) && !shard.is_on(self.number))
+    }
+
+    /// Repeats the comparisons that have left out a replica, if all are there now.
+    fn resume_comparisons(&self) {
+        let (map, partly) = (self.map(), self.state().partly_compared);
+        for (index, shard) in map.shards.iter().enumerate() {
+            if partly.has(index)
+                && shard.moving.is_none()
+                && shard.members.iter().all(|it| self.is_fit(*it))
+            {
+                let mut state = self.state();
+                state.partly_compared.set(index, false);
+                state.own.behind.set(index, true);
+            }
+        }
+    }
+
     /// Says whether nothing is left to do.
     async fn visit_shards(&self) -> Option<bool> {
         // In this order: the list of extents must be newer than the reasons to look at them.
@@ -49,7 +78,7 @@ impl Node {
         self.state().own.syncing = before.behind;
         self.state().own.behind = Default::default();
         self.refresh().await.ok()?;
-        let used = self.look_up(Space::of).await.ok()?.used;
+        let space = self.look_up(Space::of).await.ok()?;
         let (mut moved, mut commit_at, mut is_done) = (Vec::new(), self.now() + COMMIT_EVERY, true);
         for (index, shard) in map.shards.iter().enumerate() {
             let (moving, scrubs) = (
@@ -57,9 +86,13 @@ impl Node {
                 before.unscrubbed.has(index),
             );
             let visited = match shard.is_on(self.number) {
-                false => self.drop_shard(index, &used).await,
-                true if moving.is_some() || scrubs || before.behind.has(index) => {
-                    self.sync_shard(member, index, &used, scrubs).await
+                false => self.drop_shard(index, &space.used).await,
+                true if moving.is_some() || scrubs => {
+                    self.sync_shard(member, index, &space.used, scrubs).await
+                }
+                true if before.behind.has(index) => {
+                    self.sync_shard(member, index, &space.unconfirmed, false)
+                        .await
                 }
                 true => true,
             };
@@ -114,11 +147,11 @@ impl Node {
         &self,
         own: Member,
         shard: usize,
-        used: &[Range<u64>],
+        ranges: &[Range<u64>],
         checks_data: bool,
     ) -> bool {
         let mut is_whole = true;
-        for stripe in stripes(used, shard) {
+        for stripe in stripes(ranges, shard) {
             if !self.map().shards[shard].is_covered(&|it| self.is_up(it)) {
                 return false;
             }
@@ -154,7 +187,7 @@ impl Node {
             chunks: chunks.clone(),
             checks_data: checks_data && it == own,
         });
-        round.collect(&|_| false).await;
+        round.collect_comparison().await;
         let digests = &round.answer_of(own).filter(|_| round.is_covered())?.digests;
         let others = || {
             round
@@ -190,16 +223,9 @@ impl Node {
             span: Span::whole(chunk),
             with_data: false,
         });
-        round.collect(&|_| false).await;
+        round.collect_comparison().await;
         let used = round.answers.iter().map(|(_, it)| it.blocks.used()).max()?;
-        // An object's chunk is written once, so any copy is the newest.
-        let is_object = used > 0
-            && !round
-                .map
-                .volumes
-                .values()
-                .any(|it| it.extent.chunks().contains(&chunk));
-        if !round.is_covered() && !is_object {
+        if !round.is_covered() && !self.has_final_version(&round, chunk).await? {
             return None;
         }
         let span = if replaces {
@@ -244,6 +270,23 @@ impl Node {
             .ok()?;
         self.state().counters.copied += 1;
         Some(())
+    }
+
+    /// An object's chunk is written once, so any copy is the newest; but an answer may be what an earlier owner has left.
+    async fn has_final_version(&self, round: &Round, chunk: u64) -> Option<bool> {
+        let answers = round.answers.iter();
+        let epoch = answers
+            .filter_map(|(_, it)| Some(it.blocks.stamps.first()?.epoch))
+            .max()?;
+        self.refresh().await.ok()?;
+        let object = self.look_up(move |catalog| object_at(catalog, chunk));
+        let (object, map) = (object.await.ok()?, self.map());
+        let mut volumes = map.volumes.values();
+        Some(match object {
+            Some(extent) => extent.epoch == epoch,
+            // Any contents will do for a free chunk.
+            None => !volumes.any(|it| it.extent.chunks().contains(&chunk)),
+        })
     }
 
     pub async fn repair_damage(self) {

@@ -65,6 +65,7 @@ pub fn complete(node: &Node, request: &Request, body: &str, edit: &mut Edit<'_>)
         (upload(request), elements(body, "Part"), Md5::new(), 0);
     let mut object: Object = edit.get(&upload)?.ok_or(StoreError::NoUpload)?;
     parts.first().ok_or(StoreError::BadPart)?;
+    object.is_confirmed = true;
     for named in &parts {
         last = text_of(named, "PartNumber")
             .and_then(|it| it.parse().ok())
@@ -77,6 +78,7 @@ pub fn complete(node: &Node, request: &Request, body: &str, edit: &mut Edit<'_>)
             .ok_or(StoreError::BadPart)?;
         md5.update(parse_hex(&found.etag, &mut [0; 16]).unwrap_or_default());
         object.extents.extend(found.extents);
+        object.is_confirmed &= found.is_confirmed;
     }
     (object.etag, object.modified_secs) = (
         format!("{}-{}", Hex(&md5.finalize()), parts.len()),

@@ -8,7 +8,7 @@ use super::chunk::{BLOCK_BYTES, CHUNK_BYTES, CHUNKS};
 use super::error::StoreError;
 use super::health::ReplicaState;
 use super::map::{Consistency, Map};
-use super::objects::{Draft, ObjectName};
+use super::objects::{Draft, Object, ObjectName};
 use super::*;
 use std::collections::BTreeSet;
 use world::{Bug, World};
@@ -68,6 +68,7 @@ fn planted_bugs_are_found() {
         KeepsEpochOverReboot,
         NeverCatchesUp,
         FlushesNothing,
+        ConfirmsEveryObject,
     ] {
         let found = (0..200).find_map(|seed| Some((seed, runs::run(seed, Some(bug)).err()?)));
         let (seed, why) = found.unwrap_or_else(|| panic!("{bug:?} is not found"));
@@ -193,6 +194,81 @@ fn deleted_and_unfinished_data_is_freed_also_on_a_node_that_was_away() {
     assert!(world.run_until(30, |world| {
         world.hosts.iter().all(|it| it.blocks.is_empty())
     }));
+}
+
+#[test]
+fn a_node_that_comes_back_compares_only_the_objects_that_it_may_have_missed() {
+    const OLD_CHUNKS: usize = 200;
+    let mut world = World::new(1, 3, &Map::new(1, 3, CHUNKS));
+    let put = |world: &mut World, path: &'static str, chunks: usize| {
+        let data = vec![7; chunks * CHUNK_BYTES];
+        let put = async move |node: node::Node| node.put(ObjectName::parse(path), &data).await;
+        world.on(0, put).unwrap();
+    };
+    let reads = |world: &World| world.hosts.iter().map(|it| it.disk_reads).sum::<u64>();
+    put(&mut world, "bucket/old", OLD_CHUNKS);
+    world.crash(2);
+    put(&mut world, "bucket/missed", 2);
+    // The writer forgets who has missed it.
+    world.crash(0);
+    let before = reads(&world);
+    [0, 2].into_iter().for_each(|host| world.boot(host));
+    assert!(world.run_until(20, World::is_healthy));
+    assert!(world.hosts[2].blocks == world.hosts[1].blocks);
+    let count = reads(&world) - before;
+    assert!(count < OLD_CHUNKS as u64 / 2, "{count} reads");
+}
+
+#[test]
+fn a_write_that_only_one_replica_has_spreads_even_if_that_one_missed_the_comparison() {
+    let (mut world, id) = world_with_volume(3);
+    world.cuts.extend([(0, 1), (0, 2)]);
+    let write = async move |node: node::Node| node.write_volume(id, 0..1, &[7; BLOCK_BYTES]).await;
+    let _unanswered = world.node(0).spawn(write);
+    world.run_for(100);
+    world.crash(0);
+    // The others hear that it has restarted, but their requests do not reach it.
+    world.cuts = [(1, 0), (2, 0)].into();
+    world.boot(0);
+    world.run_for(7000);
+    assert!(world.hosts[1].blocks != world.hosts[0].blocks);
+    world.cuts.clear();
+    assert!(world.run_until(30, World::is_healthy));
+    assert!(world.hosts[1].blocks == world.hosts[0].blocks);
+    assert!(world.hosts[2].blocks == world.hosts[0].blocks);
+}
+
+#[test]
+fn a_damaged_object_is_not_replaced_by_what_was_at_its_address() {
+    let mut world = World::new(1, 3, &Map::new(1, 3, 1));
+    let create = async |node: node::Node| node.create_volume("disk".into(), 1).await;
+    world.on(0, create).unwrap();
+    let id = world.node(0).map().volumes["disk"].id;
+    assert_eq!(write(&mut world, 0, id, 7), Ok(()));
+    world.run_for(100);
+    world.crash(2);
+    let replace = async |node: node::Node| {
+        node.delete_volume("disk".into()).await?;
+        node.put(ObjectName::parse("bucket/key"), b"text").await
+    };
+    world.on(0, replace).unwrap();
+    // Now the object is damaged on host 0 and out of reach on host 1; host 2 still has the volume's block.
+    world.crash(1);
+    *world.hosts[0].blocks.values_mut().next().unwrap() = None;
+    world.boot(2);
+    world.run_for(20_000);
+    let repaired = |world: &World| world.node(0).state().counters.repaired;
+    assert_eq!(repaired(&world), 0);
+    world.boot(1);
+    assert!(world.run_until(30, World::is_healthy));
+    assert_eq!(repaired(&world), 1);
+}
+
+#[test]
+fn an_object_of_an_older_kernel_is_not_taken_for_confirmed() {
+    let record = catalog::encode(&(Vec::<map::Extent>::new(), "etag", 1u64, "headers"));
+    let (object, _) = catalog::decode::<Object>(&record).unwrap();
+    assert_eq!((&*object.headers, object.is_confirmed), ("headers", false));
 }
 
 #[test]

@@ -1,10 +1,11 @@
 //! Engines on a simulated network, disks and store, all from one seed.
 
-use super::super::catalog::{Catalog, MAP, Swap, encode};
+use super::super::catalog::{Catalog, MAP, Swap, decode, encode};
 use super::super::chunk::{BLOCK_BYTES, Blocks};
 use super::super::error::StoreError;
 use super::super::map::{Map, ShardSet};
 use super::super::node::{DiskOperation, DiskRequest, Engine, Node};
+use super::super::objects::Object;
 use super::super::peer::{Contents, DiskFacts, Message, Operation, Peer, Refusal, Request};
 use crate::base::prng::Prng;
 use crate::base::time::{Duration, Instant};
@@ -25,6 +26,7 @@ pub enum Bug {
     KeepsEpochOverReboot,
     NeverCatchesUp,
     FlushesNothing,
+    ConfirmsEveryObject,
 }
 
 #[derive(Default)]
@@ -36,6 +38,7 @@ pub struct Host {
     pub blocks: BTreeMap<u64, Option<Vec<u8>>>,
     /// With a planted bug: the disk that a power cut leaves.
     flushed: BTreeMap<u64, Option<Vec<u8>>>,
+    pub disk_reads: u64,
     pub is_full: bool,
     pub is_disk_stuck: bool,
     catalog: Catalog,
@@ -357,6 +360,7 @@ impl World {
                 .extend(blocks.zip(bytes.chunks(BLOCK_BYTES).map(|it| Some(it.to_vec())))),
             DiskOperation::Discard => host.blocks.retain(|block, _| !blocks.contains(block)),
             DiskOperation::Read => {
+                host.disk_reads += 1;
                 read = vec![0; blocks.clone().count() * BLOCK_BYTES];
                 for (block, bytes) in host.blocks.range(blocks.clone()) {
                     match bytes {
@@ -374,7 +378,14 @@ impl World {
         Ok(read)
     }
 
-    fn commit(&mut self, swap: Swap) -> bool {
+    fn commit(&mut self, mut swap: Swap) -> bool {
+        if self.bug == Some(Bug::ConfirmsEveryObject) {
+            for (_, record) in swap.writes.iter_mut().filter(|it| it.0.starts_with("o/")) {
+                let (mut object, _) = decode::<Object>(record).unwrap();
+                object.is_confirmed = true;
+                *record = encode(&object);
+            }
+        }
         let holds = |(field, value): &(String, Vec<u8>)| {
             self.catalog.get(field.as_bytes()).map_or(&[][..], |it| it) == value
         };
