@@ -164,31 +164,23 @@ fn a_profile_names_what_kept_the_cores_busy(session: &mut Session) -> anyhow::Re
 }
 
 /// The clock counts instructions and skips the time when all cores sleep, so that a minute takes a moment, and a busy
-/// host makes no tick long.
+/// host makes no tick long. There is one core, because QEMU has one such clock for all and runs them in turns: a tick
+/// would be charged with the turns of the others.
 #[test]
 fn no_tick_of_an_idle_machine_is_over_its_budget() {
-    let (cores, minutes): (&[u32], u64) = match form::is_long() {
-        true => (&[1, 2, 4], 10),
-        false => (&[4], 1),
+    let minutes = if form::is_long() { 10 } else { 1 };
+    let shape = Shape::new(Boot::Pvh).cores(1);
+    let mut session = report::boot(&shape.device(&["-icount", "shift=0,sleep=off"])).unwrap();
+    let mut overruns = |after: Duration| {
+        poll::until("time to pass in the machine", END_WITHIN, || {
+            let report = Report::ask(&mut session, "uptime")?;
+            let is_over = report.number("uptime", "uptime_ns")? >= after.as_nanos() as u64;
+            Ok(is_over.then_some(()))
+        })?;
+        let report = Report::ask(&mut session, "status")?;
+        let overruns = report.column("tick", "overruns")?;
+        Ok::<_, anyhow::Error>(overruns.into_iter().cloned().collect::<Vec<_>>())
     };
-    for cores in cores {
-        let shape = Shape::new(Boot::Pvh).cores(*cores);
-        let mut session = report::boot(&shape.device(&["-icount", "shift=0,sleep=off"])).unwrap();
-        let mut overruns = |after: Duration| {
-            poll::until("time to pass in the machine", END_WITHIN, || {
-                let report = Report::ask(&mut session, "uptime")?;
-                let is_over = report.number("uptime", "uptime_ns")? >= after.as_nanos() as u64;
-                Ok(is_over.then_some(()))
-            })?;
-            let report = Report::ask(&mut session, "status")?;
-            let overruns = report.column("tick", "overruns")?;
-            Ok::<_, anyhow::Error>(overruns.into_iter().cloned().collect::<Vec<_>>())
-        };
-        let first = overruns(Duration::from_secs(1)).unwrap();
-        assert_eq!(
-            overruns(Duration::from_secs(60 * minutes)).unwrap(),
-            first,
-            "{cores} cores"
-        );
-    }
+    let first = overruns(Duration::from_secs(1)).unwrap();
+    assert_eq!(overruns(Duration::from_secs(60 * minutes)).unwrap(), first);
 }
