@@ -173,6 +173,11 @@ fn lane(seed: u64, cuts: u64, model: Option<Model>) -> anyhow::Result<()> {
     }
     // What the cuts have left was repaired at the last boot.
     Exchange::of(&image)?.check()?;
+    let acknowledged = state.acts();
+    ensure!(
+        acknowledged > cuts,
+        "only {acknowledged} acts were acknowledged"
+    );
     Ok(())
 }
 

@@ -87,6 +87,11 @@ impl State {
         }
     }
 
+    /// How many acts were applied.
+    pub fn acts(&self) -> u64 {
+        self.acts
+    }
+
     /// What is here and was not found, and what was found and is not here.
     pub fn difference(&self, seen: &State) -> String {
         let mut text = String::new();
