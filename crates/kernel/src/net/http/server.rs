@@ -3,7 +3,8 @@
 //! Limits: `HTTP_CONNECTIONS_MAX` places. A connection has one only from the first byte of
 //! a request to the last byte of its answer. When all are taken, one of the client with
 //! most places makes room for a newcomer, or one whose client is slow; else the newcomer is
-//! told to come back.
+//! told to come back. A busy server looks at stalled clients only once a round, so that they
+//! do not slow the others down.
 
 use super::connection::{Around, Connection, Left};
 use super::date::DateLine;
@@ -27,6 +28,10 @@ use alloc::vec::Vec;
 const ACCEPTS_A_STEP: usize = HTTP_CONNECTIONS_MAX;
 /// How often slow readers are looked at while a request waits for somebody to answer it.
 const LOOK_AGAIN: Duration = Duration::from_millis(100);
+/// A stalled client that goes on is heard within this time.
+const ROUND_EVERY: Duration = Duration::from_millis(20);
+/// Steps so soon after a round belong to it. Else the second step of each tick would ask for another round.
+const ROUND_LASTS: Duration = Duration::from_millis(1);
 
 pub struct Server {
     /// For the answers' `Date`.
@@ -36,6 +41,9 @@ pub struct Server {
     /// Those that are in use; the others keep their memory for the next.
     connections: Vec<Box<Connection>>,
     spare: Vec<Box<Connection>>,
+    /// The first so many of `connections` are left out until the next round.
+    set_aside: usize,
+    last_round: Instant,
     high_water: usize,
     has_more: bool,
     counters: ServerCounters,
@@ -53,6 +61,8 @@ impl Server {
             ports,
             connections: Vec::with_capacity(HTTP_CONNECTIONS_MAX),
             spare,
+            set_aside: 0,
+            last_round: Instant::ZERO,
             high_water: 0,
             has_more: false,
             counters: ServerCounters::default(),
@@ -69,6 +79,9 @@ impl Server {
         spans: &mut Spans,
     ) {
         self.date.renew(now, &self.clock);
+        if now.since(self.last_round) >= ROUND_EVERY {
+            (self.set_aside, self.last_round) = (0, now);
+        }
         self.has_more = self.accept(now, streams, service, spans);
         if let Some(index) = self.first_in_line() {
             if !service.has_room() {
@@ -77,11 +90,23 @@ impl Server {
             self.step_one(index, now, streams, service, spans);
         }
         // Another one is the first each time.
-        let count = self.connections.len();
-        self.connections.rotate_left(count.min(1));
+        let active = self.set_aside..self.connections.len();
+        self.connections[active.clone()].rotate_left(active.len().min(1));
         // From the last to the first, for one that is over is replaced by the last.
-        for index in (0..count).rev() {
+        for index in active.rev() {
             self.step_one(index, now, streams, service, spans);
+        }
+        if now.since(self.last_round) >= ROUND_LASTS {
+            self.set_stalled_aside(now);
+        }
+    }
+
+    fn set_stalled_aside(&mut self, now: Instant) {
+        for index in self.set_aside..self.connections.len() {
+            if self.connections[index].is_stalled(now) {
+                self.connections.swap(self.set_aside, index);
+                self.set_aside += 1;
+            }
         }
     }
 
@@ -120,10 +145,12 @@ impl Server {
         if self.has_more {
             return Some(now);
         }
-        let is_waiting = self.connections.iter().any(|it| it.is_waiting());
-        let deadlines = self.connections.iter().filter_map(|it| it.next_deadline());
+        let active = &self.connections[self.set_aside..];
+        let is_waiting = active.iter().any(|it| it.is_waiting());
+        let deadlines = active.iter().filter_map(|it| it.next_deadline());
         let look_again = is_waiting.then(|| now + LOOK_AGAIN);
-        deadlines.chain(look_again).min()
+        let round = (self.set_aside > 0).then(|| self.last_round + ROUND_EVERY);
+        deadlines.chain(look_again).chain(round).min()
     }
 
     pub fn view(&self) -> ServerView {
@@ -207,8 +234,8 @@ impl Server {
     /// Of the requests that wait for somebody to answer them: the oldest one of the client
     /// with fewest places.
     fn first_in_line(&self) -> Option<usize> {
-        let all = self.connections.iter().enumerate();
-        let waiting = all.filter(|(_, connection)| connection.is_waiting());
+        let active = self.connections.iter().enumerate().skip(self.set_aside);
+        let waiting = active.filter(|(_, connection)| connection.is_waiting());
         let first = waiting.min_by_key(|(_, connection)| {
             let clients = self.connections.iter().map(|it| it.client());
             let held = clients.filter(|it| *it == connection.client()).count();
@@ -259,7 +286,8 @@ impl Server {
         service: &mut dyn Service,
         spans: &mut Spans,
     ) {
-        let mut connection = self.connections.swap_remove(index);
+        let mut connection = self.connections.remove(index);
+        self.set_aside -= usize::from(index < self.set_aside);
         connection.give_way(&mut Around {
             now,
             date: self.date.as_str(),

@@ -219,6 +219,15 @@ impl Connection {
         is_clients_turn && now.since(self.since) >= span
     }
 
+    /// Has it waited for a while, and for nobody but the client?
+    pub fn is_stalled(&self, now: Instant) -> bool {
+        let needs_only_client = matches!(
+            self.phase,
+            Phase::Unread | Phase::Head | Phase::Body(_) | Phase::Sending
+        );
+        needs_only_client && now.since(self.since) >= GREEDY_TIME
+    }
+
     /// Has the client closed its side while a job works for it? It may still want the answer, but others come first.
     pub fn has_left(&self, now: Instant, streams: &dyn Streams) -> bool {
         matches!(self.phase, Phase::Working(_, None))

@@ -1,6 +1,7 @@
 //! Few places, many clients: who gets one.
 
 use super::rig::Rig;
+use crate::base::time::Duration;
 use crate::limits::HTTP_CONNECTIONS_MAX;
 use crate::net::stream::{StreamId, StreamState, Streams};
 use core::net::{IpAddr, Ipv4Addr};
@@ -70,6 +71,29 @@ fn the_client_with_most_places_makes_room_for_another() {
 }
 
 #[test]
+fn a_busy_server_hears_stalled_clients_once_a_round() {
+    let mut rig = Rig::new();
+    let stalled = hold(&mut rig, 1, HTTP_CONNECTIONS_MAX, b"GET /");
+    rig.wait(1);
+    let round = rig.now + Duration::from_millis(20);
+    rig.now = rig.now + Duration::from_millis(5);
+    rig.step();
+    // Others are served at once, even in the place of one that was set aside.
+    let other = hold(&mut rig, 2, 1, GET)[0];
+    assert!(is_served(&mut rig, other));
+    assert_eq!(gone(&rig, &stalled), 1);
+    let is_open = |it: &StreamId| rig.streams.state(*it) == StreamState::Open;
+    let resumed = stalled.into_iter().find(is_open).unwrap();
+    rig.write(resumed, &GET[5..]);
+    assert_eq!(rig.read(resumed), "");
+    assert_eq!(rig.server.next_deadline(rig.now), Some(round));
+    rig.now = round;
+    assert!(is_served(&mut rig, resumed));
+    // A quiet server sleeps until the time of the others is up.
+    assert!(rig.server.next_deadline(round) > Some(round + Duration::from_secs(8)));
+}
+
+#[test]
 fn slow_readers_do_not_keep_all_workers() {
     let mut rig = Rig::new();
     rig.streams.window = 500;
@@ -77,7 +101,7 @@ fn slow_readers_do_not_keep_all_workers() {
     // A client that holds none gets one soon; one that holds all waits longer.
     let other = hold(&mut rig, 2, 1, b"GET /job/9 HTTP/1.1\r\nHost: x\r\n\r\n")[0];
     assert_eq!(rig.read(other), "");
-    rig.now = rig.now + crate::base::time::Duration::from_millis(250);
+    rig.now = rig.now + Duration::from_millis(250);
     assert!(is_served(&mut rig, other));
     assert_eq!(gone(&rig, &slow), 1);
 }
