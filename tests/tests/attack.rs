@@ -22,8 +22,6 @@ const THREADS: usize = 8;
 /// Requests for a connection from addresses that never answer.
 const SYNS_A_SECOND: u32 = 2500;
 const SYNS_A_SECOND_LONG: u32 = 5000;
-/// In the short form a slow host gets a smaller flood: so many SYNs for each request that it serves in peace.
-const SYNS_A_REQUEST_MAX: f64 = 4.0;
 /// On a shared host, the rate varies by a third between phases of 3 s, also without an attack.
 const ATTEMPTS: usize = 3;
 /// A client that waits for so long was not served.
@@ -36,7 +34,7 @@ const UNREAD: usize = 40;
 fn a_good_client_keeps_half_of_its_requests_while_another_attacks() {
     if !form::is_long() {
         form::say_skipped(
-            "3 of 20 s a phase, up to 2,500 of 5,000 SYN/s; `cargo xtask test --long` does all",
+            "3 of 20 s a phase, 2,500 of 5,000 SYN/s; `cargo xtask test --long` does all",
         );
     }
     assert!(
@@ -47,7 +45,10 @@ fn a_good_client_keeps_half_of_its_requests_while_another_attacks() {
 
 /// Attacks a new machine; returns the share of its rate that the client keeps during the attack and after it.
 fn share_kept_in_an_attack() -> f64 {
-    let span = Duration::from_secs(if form::is_long() { 20 } else { 3 });
+    let (span, syns) = match form::is_long() {
+        true => (Duration::from_secs(20), SYNS_A_SECOND_LONG),
+        false => (Duration::from_secs(3), SYNS_A_SECOND),
+    };
     let lab = Lab::new().unwrap();
     let mut guest = Guest::boot(&lab.shape().memory_mib(1024)).unwrap();
     guest.expect_reachable(&lab, IpAddr::V4(GUEST)).unwrap();
@@ -55,10 +56,6 @@ fn share_kept_in_an_attack() -> f64 {
     lab.namespace().ip(&format!("addr add {address}")).unwrap();
 
     let before = requests(&lab, span).unwrap();
-    let syns = match form::is_long() {
-        true => SYNS_A_SECOND_LONG,
-        false => SYNS_A_SECOND.min((SYNS_A_REQUEST_MAX * before) as u32),
-    };
     let held = hold(&lab).unwrap();
     let during = thread::scope(|scope| {
         let (end, is_over) = mpsc::channel();
