@@ -1,6 +1,7 @@
 //! The clock: the time stamp counter (TSC) and its frequency.
 
 use super::port;
+use crate::base::calibration::measure_rate;
 use crate::base::time::Instant;
 use core::arch::x86_64::{__cpuid, _rdtsc};
 use core::sync::atomic::{AtomicU64, Ordering::*};
@@ -104,7 +105,7 @@ fn measure_by_hpet(registers: u64) -> Option<u64> {
     const CAPABILITIES: u64 = 0x00;
     const CONFIGURATION: u64 = 0x10;
     const COUNTER: u64 = 0xf0;
-    const FEMTOS_PER_SECOND: u128 = 1_000_000_000_000_000;
+    const FEMTOS_PER_SECOND: u64 = 1_000_000_000_000_000;
     // SAFETY: boot has mapped the page uncached for good, at the address that the
     // firmware's table names; these registers exist in every HPET.
     let read = |offset: u64| unsafe { ((registers + offset) as *const u64).read_volatile() };
@@ -117,26 +118,14 @@ fn measure_by_hpet(registers: u64) -> Option<u64> {
         return None;
     }
     enable(read(CONFIGURATION) | 1);
-    let wanted = 2_000_000_000_000 / femtos_per_count;
-    let (count_start, ticks_start) = (read(COUNTER), ticks());
-    let mut counted = 0;
-    // Gives up if the counter does not advance.
-    for _ in 0..50_000_000u64 {
-        counted = (read(COUNTER).wrapping_sub(count_start)) & 0xffff_ffff;
-        if counted >= wanted {
-            break;
-        }
-    }
-    let elapsed = u128::from(ticks().wrapping_sub(ticks_start));
-    let femtos = u128::from(counted) * u128::from(femtos_per_count);
-    (counted >= wanted).then(|| (elapsed * FEMTOS_PER_SECOND / femtos) as u64)
+    let hz = FEMTOS_PER_SECOND / femtos_per_count;
+    measure_rate(ticks, || read(COUNTER), hz, u32::MAX.into())
 }
 
 /// Calibrates against two milliseconds of the PIT. Uses the latched count of channel 0,
 /// because some virtual machines lack the gate of channel 2.
 fn measure_by_pit() -> Option<u64> {
     const PIT_HZ: u64 = 1_193_182;
-    const SAMPLE: u16 = (PIT_HZ / 500) as u16;
     const CHANNEL_0: u16 = 0x40;
     const COMMAND: u16 = 0x43;
     const RATE_GENERATOR: u8 = 0b0011_0100;
@@ -148,11 +137,6 @@ fn measure_by_pit() -> Option<u64> {
     port::write_u8(COMMAND, RATE_GENERATOR);
     port::write_u8(CHANNEL_0, 0);
     port::write_u8(CHANNEL_0, 0);
-    let (first, start) = (count(), ticks());
-    // A missing device reads as all ones for ever.
-    let counted = (0..1_000_000)
-        .map(|_| first.wrapping_sub(count()))
-        .find(|counted| *counted >= SAMPLE)?;
-    let elapsed = ticks().wrapping_sub(start);
-    Some((u128::from(elapsed) * u128::from(PIT_HZ) / u128::from(counted)) as u64)
+    // It counts down.
+    measure_rate(ticks, || (!count()).into(), PIT_HZ, u16::MAX.into())
 }

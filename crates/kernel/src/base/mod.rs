@@ -10,6 +10,7 @@ pub mod alert_rule;
 pub mod asker;
 pub mod boot_inputs;
 pub mod buffer;
+pub mod calibration;
 pub mod capability;
 pub mod closest;
 pub mod config;

@@ -1,0 +1,65 @@
+//! Measures the rate of a counter against a timer whose rate is known.
+
+/// The measurement lasts 2 ms, because the boot waits for it.
+const SPANS_A_SECOND: u64 = 500;
+/// The quickest of so many readings counts.
+const READINGS: usize = 4;
+/// A timer that has not advanced by then is missing.
+const LOOKS_MAX: usize = 250_000;
+
+/// Ticks a second. `timer` counts upwards at `timer_hz`, in the bits of `mask`.
+pub fn measure_rate(
+    ticks: impl Fn() -> u64,
+    timer: impl Fn() -> u64,
+    timer_hz: u64,
+    mask: u64,
+) -> Option<u64> {
+    let (first, start) = read_together(&ticks, &timer)?;
+    let (counted, end) = (0..LOOKS_MAX).find_map(|_| {
+        let (count, end) = read_together(&ticks, &timer)?;
+        let counted = count.wrapping_sub(first) & mask;
+        (counted > timer_hz / SPANS_A_SECOND).then_some((counted, end))
+    })?;
+    let elapsed = u128::from(end.wrapping_sub(start));
+    Some((elapsed * u128::from(timer_hz) / u128::from(counted)) as u64)
+}
+
+/// The timer and the ticks at one moment. A host or the firmware can stop the core between two
+/// readings, for longer than the whole measurement; such a reading is slow, and is dropped.
+fn read_together(ticks: &impl Fn() -> u64, timer: &impl Fn() -> u64) -> Option<(u64, u64)> {
+    let readings = (0..READINGS).map(|_| {
+        let (before, count) = (ticks(), timer());
+        let took = ticks().wrapping_sub(before);
+        (took, count, before.wrapping_add(took / 2))
+    });
+    readings.min().map(|(_, count, middle)| (count, middle))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use core::cell::Cell;
+
+    const TIMER_HZ: u64 = 1_000_000;
+    const MASK: u64 = 0xffff;
+
+    #[test]
+    fn a_pause_at_any_moment_leaves_the_rate_right() {
+        // Each reading takes 5 us, so the measurement has about 400.
+        for paused_at in 0..500 {
+            let (readings, micros) = (Cell::new(0), Cell::new(MASK - 1_000));
+            let read = || {
+                let is_paused = readings.replace(readings.get() + 1) == paused_at;
+                micros.set(micros.get() + if is_paused { 4_000 } else { 5 });
+                micros.get()
+            };
+            let rate = measure_rate(|| read() * 3_000, || read() & MASK, TIMER_HZ, MASK);
+            assert_eq!(rate, Some(3_000_000_000), "paused at {paused_at}");
+        }
+    }
+
+    #[test]
+    fn a_timer_that_stands_still_gives_no_rate() {
+        assert_eq!(measure_rate(|| 7, || MASK, TIMER_HZ, MASK), None);
+    }
+}
