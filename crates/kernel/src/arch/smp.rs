@@ -37,11 +37,13 @@ trampoline_start:
     .balign 8
 2:  .word 31
     .long 0
+    /* The Accessed bits are preset. Otherwise the processor sets them when it loads a selector, and faults if this
+       page is mapped read-only by then (Intel SDM vol. 3, 3.4.5.1). */
     .balign 8
 3:  .quad 0
-    .quad 0x00cf9a000000ffff       /* 8: 32-bit code */
-    .quad 0x00cf92000000ffff       /* 16: data */
-    .quad 0x00af9a000000ffff       /* 24: 64-bit code */
+    .quad 0x00cf9b000000ffff       /* 8: 32-bit code */
+    .quad 0x00cf93000000ffff       /* 16: data */
+    .quad 0x00af9b000000ffff       /* 24: 64-bit code */
 4:  .long 0
     .word 8
     .balign 4
