@@ -1,4 +1,4 @@
-"""Clients for tests/tests/tls.rs, polite and hostile. Arguments: the node's address, its root certificate, its token."""
+"""Clients for tests/tests/net/tls.rs, polite and hostile. Arguments: the node's address, its root certificate, its token."""
 import contextlib
 import random
 import socket

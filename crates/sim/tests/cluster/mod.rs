@@ -1,0 +1,7 @@
+//! Consensus and the replicated services.
+
+mod bft;
+mod joining;
+mod raft;
+mod shards;
+mod store;

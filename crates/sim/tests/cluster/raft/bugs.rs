@@ -1,0 +1,142 @@
+//! Bugs on purpose: a layer around a node breaks one promise that `Raft` keeps.
+//!
+//! So the simulation shows that it would notice, and no bug is in the code itself.
+
+use crate::cluster::raft::disk::Disk;
+use rayos_kernel::cluster::raft::{
+    Body, Content, Kept, Message, NodeId, Part, Position, Raft, Record, RoleView, Vote,
+};
+use rayos_kernel::storage::log::{LogModel, Lsn};
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Bug {
+    VotesAreNotStored,
+    FlushesAreIgnored,
+    EntriesAreConfirmedBeforeTheyAreStored,
+    OlderTermsAreCommittedByCounting,
+    IncompleteLogsWinElections,
+    VotesCountTwice,
+    EntriesAreNotCompared,
+    ReadsAskNobody,
+    WritesAreAcknowledgedAtOnce,
+    SnapshotLacksAnEntry,
+    EmptyDisksKeepTheirIdentity,
+    LeasesTrustWildClocks,
+}
+
+impl Bug {
+    pub const ALL: [Self; 12] = [
+        Self::VotesAreNotStored,
+        Self::FlushesAreIgnored,
+        Self::EntriesAreConfirmedBeforeTheyAreStored,
+        Self::OlderTermsAreCommittedByCounting,
+        Self::IncompleteLogsWinElections,
+        Self::VotesCountTwice,
+        Self::EntriesAreNotCompared,
+        Self::ReadsAskNobody,
+        Self::WritesAreAcknowledgedAtOnce,
+        Self::SnapshotLacksAnEntry,
+        Self::EmptyDisksKeepTheirIdentity,
+        Self::LeasesTrustWildClocks,
+    ];
+
+    /// Another record instead, or `None` for the right one.
+    pub fn on_record(self, record: &[u8]) -> Option<Vec<u8>> {
+        match (self, Record::parse(record)) {
+            (Self::VotesAreNotStored, Ok(Record::Vote { identity, .. })) => {
+                let vote = Vote::default();
+                let mut changed = Vec::new();
+                Record::Vote { identity, vote }.emit(&mut changed);
+                Some(changed)
+            }
+            _ => None,
+        }
+    }
+
+    pub fn on_send(self, raft: &Raft, message: &mut Message) {
+        match (self, &mut message.body) {
+            (Self::EntriesAreConfirmedBeforeTheyAreStored, Body::Appended(appended)) => {
+                let nothing = LogModel::default().durable();
+                if let Some(kept) = Kept::prove(appended.verified, Lsn(0), nothing) {
+                    appended.stored = kept;
+                }
+            }
+            (Self::OlderTermsAreCommittedByCounting, Body::Append(append)) => {
+                append.commit = append.commit.max(count(raft));
+                // The entry with which a leader starts would nearly always prevent the worst, so
+                // it waits for another one.
+                append
+                    .entries
+                    .pop_if(|entry| entry.term == message.term && entry.content == Content::Start);
+            }
+            (Self::IncompleteLogsWinElections, Body::Ask { last, .. }) => {
+                *last = Position {
+                    term: message.term,
+                    index: 1 << 40,
+                };
+            }
+            _ => {}
+        }
+    }
+
+    /// What the node gets instead of that message.
+    pub fn on_receive(
+        self,
+        raft: &Raft,
+        disk: &Disk,
+        from: NodeId,
+        bytes: &[u8],
+    ) -> Vec<(NodeId, Vec<u8>)> {
+        let mut received = vec![(from, bytes.to_vec())];
+        let Ok(mut message) = Message::parse(bytes) else {
+            return received;
+        };
+        let emit = |message: &Message| {
+            let mut bytes = Vec::new();
+            message.emit(&mut bytes);
+            bytes
+        };
+        match (self, &mut message.body) {
+            (Self::VotesCountTwice, Body::Granted(_)) => {
+                let mut others = raft.members().voters();
+                if let Some(other) = others.find(|it| it.node != from && *it != raft.me()) {
+                    message.from = other.identity;
+                    received.push((other.node, emit(&message)));
+                }
+            }
+            (Self::EntriesAreNotCompared, Body::Append(append)) => {
+                if let Some((term, _)) = disk.entries.get(&append.before.index) {
+                    append.before.term = *term;
+                    received = vec![(from, emit(&message))];
+                }
+            }
+            _ => {}
+        }
+        received
+    }
+}
+
+/// What a majority has, of whatever term it is.
+fn count(raft: &Raft) -> u64 {
+    let view = raft.view();
+    let seats = raft.members().seats();
+    if view.role != RoleView::Leader || raft.members().is_joint() {
+        return 0;
+    }
+    let voters = seats.iter().filter(|seat| seat.now == Part::Voter);
+    let mut matched: Vec<_> = voters
+        .map(|seat| match seat.member == view.me {
+            true => view.stored,
+            false => {
+                let mut peers = raft.peers();
+                let peer = peers.find(|peer| peer.member == seat.member);
+                peer.map_or(0, |peer| peer.matched)
+            }
+        })
+        .collect();
+    matched.sort_unstable();
+    matched
+        .get((matched.len().max(1) - 1) / 2)
+        .copied()
+        .unwrap_or(0)
+}

@@ -1,0 +1,356 @@
+//! What clients and operators can rely on in a split store.
+
+use super::node::{Disk, QUOTA, facts};
+use super::world::{Client, World, encode, finish};
+use rayos_kernel::base::prng::Prng;
+use rayos_kernel::base::time::Instant;
+use rayos_kernel::cluster::database::shards::{DTXN_MAX, Isolation, ShardError, ShardOrder};
+use rayos_kernel::cluster::raft::Change;
+use rayos_kernel::cluster::store::clients::Clients;
+use rayos_kernel::cluster::store::entry::{Stamp, stamp};
+use rayos_kernel::cluster::store::session::{Need, Session};
+use rayos_kernel::cluster::store::state::State;
+use rayos_sim::transactions::Reply;
+use std::cell::RefCell;
+
+const DISK_BYTES: usize = 4 * QUOTA as usize;
+
+fn cluster(nodes: usize, shards: usize) -> RefCell<World> {
+    let mut world = World::new(1, nodes, DISK_BYTES);
+    world.order(ShardOrder::Resize(shards)).unwrap();
+    RefCell::new(world)
+}
+
+fn replies_of_one_store(state: &mut State, lines: &str) -> Vec<Reply> {
+    let (clients, mut input) = (&mut Clients::default(), &encode(lines)[..]);
+    let mut session = Session::new(1, clients);
+    loop {
+        input = &input[session.step(input, &facts(state, Instant::ZERO, 0), clients)..];
+        match session.need() {
+            None => break,
+            Some(Need::Read) => session.read(&facts(state, Instant::ZERO, 0), 0, clients),
+            Some(Need::Write(entry)) => {
+                let mut entry = entry.to_vec();
+                stamp(
+                    &mut entry,
+                    Stamp {
+                        quota: QUOTA,
+                        ..Stamp::default()
+                    },
+                )
+                .unwrap();
+                let executed = state
+                    .apply(&entry, clients, Some(session.replies()))
+                    .unwrap();
+                session.executed(executed, &facts(state, Instant::ZERO, 0), clients);
+            }
+        }
+    }
+    let mut output = session.output();
+    std::iter::from_fn(|| Reply::read(&mut output)).collect()
+}
+
+/// Lower-case letters stand for keys of one type, `k` for any key, `n` for a number.
+const SIMPLE: &str = "SET s n;GET k;INCR s;RPUSH l n n;LRANGE l 0 -1;SADD t n n;SMEMBERS t;ZADD z n n;ZRANGE z 0 -1 WITHSCORES;HSET h n n;HGETALL h;TYPE k;EXPIREAT k 9999999999;EXPIRETIME k";
+const CUT: &str = "MSET s n s n;MGET s k s;DEL k k;EXISTS k k k;DBSIZE";
+const GATHERED: &str = "MSET s n s;RENAME k k;RENAMENX s s;MSETNX s n s n;LMOVE l l LEFT RIGHT;RPOPLPUSH l l;LMPOP 2 l l LEFT;SMOVE t t n;SUNION t t;SINTERCARD 2 t t;SDIFFSTORE t t t;SUNIONSTORE t t t;ZUNIONSTORE z 2 z t;ZINTER 2 z z;ZDIFFSTORE z 1 z;ZRANGESTORE z z 0 1;ZMPOP 2 z z MIN";
+
+#[test]
+fn a_split_store_answers_as_one_that_is_not() {
+    let (world, mut whole, mut prng) = (&cluster(3, 5), State::default(), Prng::new(1));
+    let client = Client::new(world, 1);
+    for round in 0..300 {
+        let forms = [SIMPLE, [SIMPLE, CUT, GATHERED][round % 3]].join(";");
+        let (forms, mut lines): (Vec<_>, _) = (forms.split(';').collect(), String::new());
+        for _ in 0..12 {
+            let words = forms[prng.below(forms.len() as u64) as usize]
+                .split(' ')
+                .map(|word| match word {
+                    "n" => prng.below(5).to_string(),
+                    "k" => format!(
+                        "{}{}",
+                        prng.below(4),
+                        ["s", "l", "t", "z", "h"][prng.below(5) as usize]
+                    ),
+                    "s" | "l" | "t" | "z" | "h" => format!("{}{word}", prng.below(4)),
+                    word => word.into(),
+                });
+            lines += &(words.collect::<Vec<_>>().join(" ") + "\n");
+        }
+        if round % 2 == 0 {
+            lines = format!("MULTI\n{lines}EXEC\n");
+        }
+        if round % 40 == 0 {
+            world
+                .borrow_mut()
+                .node(0)
+                .shards
+                .order(ShardOrder::Resize(2 + round % 7));
+            lines += "FLUSHALL";
+        }
+        let expected = replies_of_one_store(&mut whole, &lines);
+        client.send(&lines);
+        assert_eq!(
+            finish(world, client.replies(expected.len())),
+            Some(expected),
+            "{lines}"
+        );
+    }
+}
+
+#[test]
+fn each_level_allows_exactly_the_anomalies_that_the_manual_shows() {
+    let world = &cluster(3, 16);
+    assert_ne!(
+        world.borrow().directory().owner(b"x"),
+        world.borrow().directory().owner(b"y")
+    );
+    let mut client = Client::new(world, 0);
+    let rows = include_str!("../../../../../docs/transactions.md")
+        .lines()
+        .filter(|it| it.contains("| `A "));
+    assert!(rows.clone().count() >= 8);
+    for cells in rows.map(|row| row.split('|').map(str::trim).collect::<Vec<_>>()) {
+        for (level, expected) in Isolation::NAMES.iter().zip(&cells[3..]) {
+            client.text("MSET x 0 y 0");
+            let ids = [(); 3].map(|()| client.text(&format!("DTXN BEGIN {level}")));
+            let happens = cells[2].trim_matches('`').split("; ").all(|step| {
+                let (step, reply) = step.split_once(" = ").unwrap_or((step, "OK"));
+                let mut words: Vec<_> = step.split(' ').collect();
+                words.insert(2, &ids["ABC".find(words[0]).unwrap()]);
+                words[0] = "DTXN";
+                client.text(&words.join(" ")) == reply
+            });
+            assert_eq!(
+                if happens { "possible" } else { "no" },
+                *expected,
+                "{} in {level}",
+                cells[1]
+            );
+            ids.iter()
+                .for_each(|id| drop(client.text(&format!("DTXN ABORT {id}"))));
+        }
+    }
+}
+
+#[test]
+fn open_transactions_are_limited_and_end_by_rule() {
+    let world = &cluster(3, 16);
+    let (mut one, mut other) = (Client::new(world, 0), Client::new(world, 0));
+    let last = || {
+        *world
+            .borrow_mut()
+            .node(0)
+            .shards
+            .view()
+            .ended_transactions()
+            .last()
+            .unwrap()
+    };
+    assert_eq!(one.text(&"DTXN BEGIN\n".repeat(DTXN_MAX)), "128");
+    assert!(other.text("DTXN BEGIN").starts_with("TRYAGAIN"));
+    assert!(other.text("DTXN COMMIT 1").contains("no such"));
+    let pairs: String = (0..200).map(|it| format!(" {it} 1")).collect();
+    assert_eq!(other.text(&format!("MSET{pairs}")), "OK");
+    assert_eq!(last().participants, 16);
+    assert!(
+        one.text(&format!("DTXN PUT 1 a {}", "x".repeat(40_000)))
+            .contains("too large")
+    );
+    drop(one);
+    world.borrow_mut().pass(200);
+    assert_eq!(last().reason, "its client has gone");
+    other.text("DTXN BEGIN");
+    world.borrow_mut().pass(61_000);
+    assert_eq!(last().reason, "idle for 60 s");
+}
+
+#[test]
+fn a_coordinator_that_dies_at_any_moment_blocks_nobody() {
+    let mut seen = Vec::new();
+    for millis in 0..16 {
+        let world = &cluster(3, 2);
+        let doomed = Client::new(world, 2);
+        doomed.send("MSET a 1 b 1");
+        world.borrow_mut().pass(millis);
+        world.borrow_mut().crash(2);
+        seen.push(Client::new(world, 0).text("MGET a b"));
+        assert!(world.borrow_mut().until(World::has_no_transactions));
+    }
+    seen.dedup();
+    assert_eq!(seen, [",", "1,1"]);
+}
+
+#[test]
+fn long_values_other_databases_cursors_and_expiry_survive_moves() {
+    let (world, long) = (&cluster(5, 2), "x".repeat(900_000));
+    let mut client = Client::new(world, 4);
+    assert_eq!(
+        client.text(&format!("SELECT 3\nSET a {long}\nRENAME a b")),
+        "OK"
+    );
+    assert_eq!(client.text(&format!("RPUSH a {long}\n").repeat(3)), "3");
+    assert!(client.text("RENAME a b").starts_with("CROSSSLOT"));
+    client.text(
+        &(0..300)
+            .map(|it| format!("SET {it} 1 EX 100\n"))
+            .collect::<String>(),
+    );
+    let (mut cursor, mut keys) = (0, Vec::new());
+    for round in 0.. {
+        let found = Reply::Text(client.text(&format!("SCAN {cursor} COUNT 30"))).numbers();
+        cursor = found[0];
+        keys.extend_from_slice(&found[1..]);
+        if cursor == 0 {
+            break;
+        }
+        world
+            .borrow_mut()
+            .order(ShardOrder::Resize(5 - round % 4))
+            .unwrap();
+    }
+    keys.sort_unstable();
+    assert_eq!(keys, (0..300).collect::<Vec<_>>());
+    assert!(client.text("GET b") == long && client.text("LINDEX a 2") == long);
+    world.borrow_mut().pass(101_000);
+    assert_eq!(client.text("DBSIZE"), "2");
+}
+
+#[test]
+fn a_full_node_refuses_a_transaction_as_a_whole() {
+    let world = &cluster(3, 2);
+    let mut client = Client::new(world, 0);
+    let refused = (0..200).find(|it| {
+        client
+            .text(&format!("SETRANGE {it} 100000 x"))
+            .starts_with("OOM")
+    });
+    assert!(
+        refused.is_some_and(|count| (70..85).contains(&count)),
+        "{refused:?}"
+    );
+    assert!(
+        client
+            .text(&format!("MSET b 1 a {}", "x".repeat(200_000)))
+            .starts_with("OOM")
+    );
+    assert_eq!(client.text("EXISTS a b"), "0");
+    assert_eq!(client.text("FLUSHALL"), "OK");
+}
+
+#[test]
+fn a_client_waits_for_lists_of_several_shards() {
+    let world = &cluster(5, 4);
+    let mut waiting = Client::new(world, 4);
+    assert_eq!(waiting.text("BLPOP a b 0.5"), "");
+    waiting.send("BLPOP a b 0");
+    world.borrow_mut().pass(500);
+    Client::new(world, 0).text("RPUSH b job");
+    assert_eq!(
+        finish(world, waiting.replies(1)).unwrap()[0].text(),
+        "b,job"
+    );
+}
+
+#[test]
+fn load_splits_shards_and_quiet_merges_them() {
+    let world = &cluster(5, 2);
+    world
+        .borrow_mut()
+        .order(ShardOrder::Balance(Some(40)))
+        .unwrap();
+    let mut client = Client::new(world, 0);
+    assert!(
+        (0..9000).any(|key| client.text(&format!("INCR {key}")) == "1"
+            && world.borrow().directory().wanted().len() >= 5)
+    );
+    assert!(
+        world
+            .borrow_mut()
+            .until(|it| it.directory().shards.len() == 2)
+    );
+}
+
+#[test]
+fn replicas_leave_dead_nodes_and_lost_disks_and_return_by_load() {
+    let world = &cluster(4, 4);
+    let on = |world: &World, node| {
+        world
+            .directory()
+            .shards
+            .values()
+            .filter(|it| it.is_on(node))
+            .count()
+    };
+    Client::new(world, 0).text("MSET a 1 b 2 c 3 d 4");
+    {
+        let world = &mut *world.borrow_mut();
+        world.crash(3);
+        assert!(world.until(|it| on(it, 4) == 0 && it.is_settled()));
+        world.start(3);
+        // Below 4 requests per second, nothing is quiet enough to be merged.
+        world.order(ShardOrder::Balance(Some(3))).unwrap();
+        assert!(world.until(|it| on(it, 4) >= 2 && it.is_settled()));
+        world.order(ShardOrder::Balance(None)).unwrap();
+        world.crash(1);
+        world.machines[1].disk = Disk::new(77, DISK_BYTES);
+        world.start(1);
+        world.pass(1000);
+        let (new, leader) = (
+            world.node(1).first.raft.me(),
+            world.nodes().position(|it| it.first.is_leader()),
+        );
+        world
+            .node(leader.unwrap())
+            .first
+            .raft
+            .change(&[Change::Add(new)])
+            .unwrap();
+        assert!(world.until(|it| {
+            it.directory()
+                .shards
+                .values()
+                .flat_map(|it| &it.seats)
+                .all(|seat| seat.disk != 1)
+        }));
+        world.crash(2);
+    }
+    assert_eq!(Client::new(world, 1).text("MGET a b c d"), "1,2,3,4");
+}
+
+#[test]
+fn impossible_orders_are_refused() {
+    let mut world = cluster(3, 16).into_inner();
+    assert_eq!(world.order(ShardOrder::Split(1)), Err(ShardError::TooMany));
+    assert_eq!(
+        world.order(ShardOrder::Split(99)),
+        Err(ShardError::NoShard(99))
+    );
+    assert_eq!(
+        world.order(ShardOrder::Move {
+            shard: 1,
+            from: 9,
+            to: 2
+        }),
+        Err(ShardError::NoReplica(9))
+    );
+    assert_eq!(
+        world.order(ShardOrder::Move {
+            shard: 1,
+            from: 1,
+            to: 2
+        }),
+        Err(ShardError::Unfit(2))
+    );
+    world.order(ShardOrder::Resize(1)).unwrap();
+    assert_eq!(
+        (0..9).find_map(|_| world.order(ShardOrder::Split(0)).err()),
+        Some(ShardError::TooSmall)
+    );
+    world.crash(2);
+    world.pass(2000);
+    assert_eq!(
+        world.order(ShardOrder::Split(17)),
+        Err(ShardError::TooFewNodes)
+    );
+}

@@ -1,0 +1,3 @@
+//! Load balancers and the service mesh.
+
+mod balancer;

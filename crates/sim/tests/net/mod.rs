@@ -1,0 +1,9 @@
+//! The network stack and its protocols.
+
+mod dhcp;
+mod dhcp_network;
+mod fabric;
+mod network;
+mod tcp_peer;
+mod time;
+mod tls;

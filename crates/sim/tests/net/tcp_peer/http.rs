@@ -1,0 +1,90 @@
+//! The kernel's web server and its client, which speak to a program of the peer.
+
+use crate::net::tcp_peer::lab::{LOSSES, Lab, PEER, seeds};
+use smoltcp::socket::tcp::{RecvError, Socket};
+
+const PORT: u16 = 80;
+
+/// Adds what has come.
+pub fn read(socket: &mut Socket<'_>, to: &mut Vec<u8>) {
+    while socket.can_recv() {
+        let take = |bytes: &mut [u8]| (bytes.len(), to.extend_from_slice(bytes));
+        socket.recv(take).unwrap();
+    }
+}
+
+/// All that the kernel answers to a request before it closes its half.
+fn get(lab: &mut Lab, path: &str) -> String {
+    let socket = lab.socket();
+    let call = lab.connect(socket, PORT);
+    let request = format!("GET {path} HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n");
+    let (mut sent, mut received) = (0, Vec::new());
+    lab.run_until(|peer| {
+        let socket = peer.socket(call);
+        if socket.can_send() {
+            sent += socket.send_slice(&request.as_bytes()[sent..]).unwrap();
+        }
+        read(socket, &mut received);
+        socket.recv_slice(&mut []) == Err(RecvError::Finished)
+    });
+    // Only now the peer closes its half, too.
+    lab.peer.socket(call).close();
+    lab.expect_no_connection();
+    String::from_utf8(received).unwrap()
+}
+
+#[test]
+fn a_page_is_whole_when_the_kernel_has_closed_its_half() {
+    let whole = get(&mut Lab::new(0), "/reports.js");
+    let (_, whole) = whole.split_once("\r\n\r\n").unwrap();
+    for seed in seeds() {
+        let mut lab = Lab::new(seed);
+        lab.spoil_wire(&LOSSES);
+        let page = get(&mut lab, "/reports.js");
+        let (head, body) = page.split_once("\r\n\r\n").unwrap();
+        assert!(head.starts_with("HTTP/1.1 200 OK\r\n"), "{head}");
+        assert!(body == whole, "another page");
+    }
+}
+
+/// A text of so many lines, none of which is like another.
+fn text(lines: usize) -> String {
+    (0..lines).map(|line| format!("line {line}\n")).collect()
+}
+
+#[test]
+fn the_kernel_fetches_what_the_peer_serves() {
+    for seed in seeds() {
+        let mut lab = Lab::new(seed);
+        let socket = lab.socket();
+        let call = lab.peer.listen(socket, PORT);
+        let body = text(1 + lab.prng.below(1000) as usize);
+        let answer = format!("HTTP/1.1 200 OK\r\nContent-Type: text/plain\r\n\r\n{body}");
+        lab.type_line(&format!("net fetch http://{PEER}/"));
+        // A peer that is not found in three tries is not there.
+        lab.run_until(|peer| !peer.socket(call).is_listening());
+        // Four losses in a row would be the silence after which the client gives up.
+        lab.spoil_wire(&LOSSES[..2]);
+        let (mut request, mut sent) = (Vec::new(), 0);
+        lab.run_until(|peer| {
+            let socket = peer.socket(call);
+            read(socket, &mut request);
+            if request.ends_with(b"\r\n\r\n") && socket.can_send() {
+                sent += socket.send_slice(&answer.as_bytes()[sent..]).unwrap();
+            }
+            sent == answer.len()
+        });
+        // The end of the body is the end of the connection.
+        lab.peer.socket(call).close();
+        let told = lab.answer();
+        assert_eq!(
+            told["report"][0]["fields"]["body_bytes"],
+            body.len(),
+            "{told}"
+        );
+        let lines = told["report"][1]["lines"].as_array().unwrap();
+        let lines: Vec<&str> = lines.iter().map(|line| line.as_str().unwrap()).collect();
+        assert_eq!(lines.join("\n"), body);
+        lab.expect_no_connection();
+    }
+}

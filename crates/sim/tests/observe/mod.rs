@@ -1,0 +1,5 @@
+//! Monitoring and threat detection.
+
+mod capacity;
+mod measurements;
+mod threats;

@@ -1,0 +1,8 @@
+//! Files, volumes and logs.
+
+mod files;
+mod log;
+mod power_cut;
+mod replicas;
+mod schedulers;
+mod waits;

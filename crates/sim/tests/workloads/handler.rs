@@ -1,0 +1,205 @@
+//! HTTP handlers, seen from their connections.
+
+use rayos_kernel::base::prng::Prng;
+use rayos_kernel::base::time::{Duration, Instant};
+use rayos_kernel::workloads::containers::program::{Instance, Program};
+use rayos_kernel::workloads::wasi::Connection;
+use rayos_sim::programs;
+
+const GET: &str = "GET / HTTP/1.1\r\nHost: a\r\n\r\n";
+
+struct Server(Instance);
+
+impl Server {
+    fn new() -> Self {
+        Self::with_memory(8 << 20)
+    }
+
+    fn with_memory(bytes: usize) -> Self {
+        let program = Program::new(&programs::compile("cgi").unwrap()).unwrap();
+        let world =
+            crate::workloads::wasi::world(vec!["cgi".into()], vec!["OWN=1".into()], 1, 1 << 16);
+        let mut server = Self(program.serve(world, bytes).unwrap());
+        server.set_seconds(0);
+        server
+    }
+
+    fn set_seconds(&mut self, seconds: u64) {
+        self.0.world_mut().clock = Box::new(move || Instant::ZERO + Duration::from_secs(seconds));
+    }
+
+    fn connect(&mut self) -> usize {
+        self.0.world_mut().connections.open(0).unwrap()
+    }
+
+    fn connection(&mut self, place: usize) -> &mut Connection {
+        self.0.world_mut().connections.get(place).unwrap()
+    }
+
+    /// What comes back until nothing moves any more.
+    fn say(&mut self, place: usize, text: impl AsRef<[u8]>) -> String {
+        let (mut rest, mut heard) = (text.as_ref(), Vec::new());
+        loop {
+            let before = (rest.len(), heard.len());
+            rest = &rest[self.connection(place).received.push_some(rest)..];
+            self.0.run();
+            heard.extend(std::iter::from_fn(|| self.connection(place).sent.pop()));
+            if before == (rest.len(), heard.len()) {
+                return String::from_utf8_lossy(&heard).replace('\0', "|");
+            }
+        }
+    }
+
+    fn ask(&mut self, text: &str) -> String {
+        let place = self.connect();
+        self.say(place, text)
+    }
+}
+
+fn post(body: &str) -> String {
+    let length = body.len();
+    format!("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: {length}\r\n\r\n{body}")
+}
+
+#[track_caller]
+fn expect(text: &str, part: &str) {
+    assert!(text.contains(part), "no {part:?} in {text:?}");
+}
+
+#[test]
+fn a_request_becomes_variables_and_the_next_one_sees_nothing_of_it() {
+    let mut server = Server::new();
+    let first = server.ask(
+        "GET /a%20b?c=%20 HTTP/1.1\r\nHost: node:81\r\nX-User: one\r\nx-user: two\r\nX_User: evil\r\nProxy: evil\r\n\r\n",
+    );
+    expect(&first, "\r\n\r\nOWN=1|GATEWAY_INTERFACE=CGI/1.1|");
+    expect(
+        &first,
+        "|SERVER_NAME=node|REQUEST_METHOD=GET|PATH_INFO=/a b|QUERY_STRING=c=%20|",
+    );
+    assert!(first.ends_with("|HTTP_X_USER=one, two|"), "{first}");
+    let second = server.ask(&GET.repeat(3));
+    assert_eq!(second.matches("HTTP/1.1 200 OK").count(), 3);
+    assert!(!second.contains("X_USER"));
+}
+
+#[test]
+fn bodies_arrive_whole_however_they_are_cut() {
+    let mut server = Server::new();
+    let body = "0123456789".repeat(5000);
+    assert!(
+        server
+            .ask(&post(&body))
+            .ends_with(&format!("CONTENT_LENGTH=50000|{body}"))
+    );
+    let chunks = "POST / HTTP/1.1\r\nHost: a\r\nExpect: 100-continue\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nab\r\n1\r\nc\r\n0\r\n\r\n";
+    let place = server.connect();
+    let heard: String = chunks.bytes().map(|it| server.say(place, [it])).collect();
+    expect(&heard, "HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 200 OK");
+    expect(&heard, "CONTENT_LENGTH=3|abc");
+}
+
+#[test]
+fn the_program_chooses_the_status_and_the_node_the_framing() {
+    let mut server = Server::new();
+    for (output, response) in [
+        (
+            "Status: 418 Tea\nContent-Length: 9\n\nab",
+            "418 Tea\r\nContent-Length: 2\r\n\r\nab",
+        ),
+        (
+            "Location: /b\r\n\r\n",
+            "302 Found\r\nLocation: /b\r\nContent-Length: 0\r\n\r\n",
+        ),
+        ("Status: 204\n\nab", "204 \r\n\r\n"),
+    ] {
+        assert_eq!(
+            server.ask(&post(&format!("={output}"))),
+            format!("HTTP/1.1 {response}")
+        );
+    }
+    assert!(
+        server
+            .ask("HEAD / HTTP/1.0\r\n\r\n")
+            .ends_with("Connection: close\r\n\r\n")
+    );
+}
+
+#[test]
+fn a_failure_costs_one_request_and_is_logged() {
+    let mut server = Server::new();
+    for (body, reason) in [
+        ("!", "unreachable"),
+        ("+", "larger than 1 MiB"),
+        ("=hello", "does not begin with headers"),
+        ("=Status: 101\n\n", "no code from 200"),
+    ] {
+        expect(&server.ask(&post(body)), "HTTP/1.1 502");
+        expect(
+            &String::from_utf8_lossy(server.0.world_mut().output.oldest()),
+            reason,
+        );
+        expect(&server.ask(GET), "HTTP/1.1 200");
+    }
+    let (sleeper, next) = (server.connect(), server.connect());
+    assert_eq!(server.say(sleeper, post("~")) + &server.say(next, GET), "");
+    server.set_seconds(10);
+    expect(&server.say(sleeper, ""), "HTTP/1.1 504");
+    expect(&server.say(next, ""), "HTTP/1.1 200");
+    let counts = &server.0.world_mut().exchange;
+    assert_eq!((counts.answered, counts.failed), (5, 5));
+}
+
+#[test]
+fn slow_and_greedy_clients_are_bounded() {
+    let mut server = Server::new();
+    expect(
+        &server.ask(&post(&"a".repeat((1 << 20) + 1))),
+        "HTTP/1.1 413",
+    );
+    expect(
+        &server.ask(&GET.replace(" / ", " /%2e%2e/a ")),
+        "HTTP/1.1 400",
+    );
+    let (slow, unfinished) = (server.connect(), &post(&"a".repeat(1 << 20))[..900_000]);
+    assert_eq!(server.say(slow, unfinished) + &server.ask(unfinished), "");
+    expect(&server.ask(unfinished), "HTTP/1.1 503");
+    expect(&server.ask(GET), "HTTP/1.1 200");
+    server.set_seconds(10);
+    server.0.run();
+    assert!(server.connection(slow).is_closed);
+}
+
+#[test]
+fn damaged_requests_and_outputs_end_with_their_connection() {
+    let (mut server, mut prng) = (Server::new(), Prng::new(4));
+    for _ in 0..1000 {
+        let mut bytes = post("=Status: 200 OK\nA: b\n\nc")
+            .replace(" / ", " /%41?b ")
+            .into_bytes();
+        let at = prng.below(bytes.len() as u64) as usize;
+        bytes[at] = (prng.next_u64() as u8).max(1);
+        let place = server.connect();
+        server.connection(place).is_ended = true;
+        // That would make the program sleep.
+        bytes.retain(|byte| *byte != b'~');
+        server.say(place, bytes);
+        assert!(server.connection(place).is_closed);
+        server.0.world_mut().connections.remove(place);
+    }
+}
+
+#[test]
+fn requests_and_unread_responses_count_as_memory() {
+    let mut server = Server::with_memory(512 << 10);
+    expect(&server.ask(&post(&"a".repeat(200_000))), "HTTP/1.1 413");
+    for _ in 0..16 {
+        let place = server.connect();
+        for piece in post(&"a".repeat(50_000)).as_bytes().chunks(4096) {
+            server.connection(place).received.push_some(piece);
+            server.0.run();
+        }
+    }
+    let held = server.0.memory_bytes();
+    assert!((50_000..256 << 10).contains(&held), "{held}");
+}

@@ -1,0 +1,240 @@
+//! Live migration between whole kernels, with nodes that fail at each stage of it.
+
+use super::kernels::empty_cluster;
+use rayos_kernel::base::time::Duration;
+use rayos_kernel::cluster::Cluster;
+use rayos_kernel::workloads::containers::Containers;
+use rayos_sim::segment::{Faults, Segment};
+use rayos_sim::{World, programs};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The program runs on the first machine as `one-1`.
+fn cluster_with(lan: &Segment, program: &[u8], options: &str) -> World {
+    let mut world = empty_cluster(lan);
+    world.put_file(2, "one.wasm", program).unwrap();
+    world.answer_of(2, &format!("schedule run one.wasm {options}"));
+    world.run_for(Duration::from_secs(3));
+    world
+}
+
+/// Which instances of `pulse` have printed something.
+#[derive(Default)]
+struct History {
+    printed: BTreeMap<(usize, &'static str), u64>,
+    turns: Vec<(usize, &'static str)>,
+}
+
+impl History {
+    fn look(&mut self, world: &mut World) {
+        for instance @ (node, name) in
+            (0..3).flat_map(|node| [(node, "one-1"), (node, "one-2"), (node, "one-3")])
+        {
+            let container = world
+                .kernel(node)
+                .around()
+                .get::<Containers>()
+                .scheduled(name);
+            let printed = container.map_or(0, |it| it.printed.total);
+            if printed > self.printed.insert(instance, printed).unwrap_or(0)
+                && self.turns.last() != Some(&instance)
+            {
+                assert!(
+                    !self.turns.contains(&instance),
+                    "{instance:?} runs again after {:?}",
+                    self.turns
+                );
+                self.turns.push(instance);
+            }
+        }
+    }
+
+    fn record(&mut self, world: &mut World, seconds: u64) {
+        world.run_until(Duration::from_secs(seconds), |world| {
+            self.look(world);
+            false
+        });
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Failure {
+    Crash(usize),
+    Reboot(usize),
+    CutOff(usize),
+    /// Only between the two.
+    Cut,
+}
+
+/// Messages that the source and the destination have sent to each other.
+fn messages(world: &mut World) -> u64 {
+    let sent = [(0, 2), (1, 1)].map(|(machine, peer)| {
+        let mut peers = world.kernel(machine).around().get::<Cluster>().peers();
+        peers.find(|it| it.node == peer).unwrap().counters.sent
+    });
+    sent.iter().sum()
+}
+
+/// Fails in the tick of that number, of those in which the two send something. Gives the machine that the container
+/// has survived on, if any; the number of such ticks if the migration was over before.
+fn fail_at(failure: Failure, tick: usize) -> Result<Option<usize>, usize> {
+    println!("{failure:?} at {tick}");
+    let (lan, mut history) = (Segment::new(0), History::default());
+    let mut world = cluster_with(&lan, &programs::compile("pulse").unwrap(), "--exclusive");
+    // Then the two have nothing else to say to each other.
+    world.ask(2, "raft transfer 3");
+    history.record(&mut world, 1);
+    world.feed(2, b"schedule migrate one 2\n");
+    let mut ticks = BTreeSet::new();
+    world.run_until(Duration::from_secs(1), |world| {
+        history.look(world);
+        ticks.insert(messages(world));
+        ticks.len() > tick
+    });
+    (ticks.len() > tick).then_some(()).ok_or(ticks.len())?;
+    let cut = |one, other| {
+        lan.cut(one, other);
+        lan.cut(other, one);
+    };
+    match failure {
+        Failure::Crash(node) | Failure::Reboot(node) => world.crash(node),
+        Failure::CutOff(node) => [1 - node, 2].into_iter().for_each(|other| cut(node, other)),
+        Failure::Cut => cut(0, 1),
+    }
+    if !matches!(failure, Failure::Reboot(_)) {
+        history.record(&mut world, 7);
+    }
+    match failure {
+        Failure::Crash(node) | Failure::Reboot(node) => world.restart(node),
+        _ => lan.heal(),
+    }
+    history.record(&mut world, 5);
+    let (before, last) = (history.printed.clone(), *history.turns.last().unwrap());
+    history.record(&mut world, 1);
+    let status = world.answer_of(2, "schedule; schedule containers; schedule migration");
+    assert!(
+        status.contains("running") && history.printed[&last] > before[&last],
+        "{status}"
+    );
+    for node in (0..3).filter(|it| *it != last.0) {
+        assert_eq!(world.answer_of(node, "containers"), "none\n");
+    }
+    Ok((last.1 == "one-1").then_some(last.0))
+}
+
+#[test]
+fn a_container_never_runs_twice_whenever_a_node_fails_in_its_migration() {
+    let ticks: Vec<_> = (0..fail_at(Failure::Cut, usize::MAX).unwrap_err()).collect();
+    let host = |failure, tick: &usize| fail_at(failure, *tick).unwrap();
+    // It stays, then it is lost with the message that hands it over, then it has arrived.
+    let handed = ticks.partition_point(|it| host(Failure::Cut, it) == Some(0));
+    assert!(
+        handed > 0
+            && ticks[handed..]
+                .iter()
+                .any(|it| host(Failure::Cut, it) == Some(1))
+    );
+    if std::env::var_os("RAYOS_LONG").is_none() {
+        return println!("only cuts around the hand-over; RAYOS_LONG=1 runs all kinds of failure");
+    }
+    for kind in [Failure::CutOff, Failure::Reboot, Failure::Crash] {
+        for failure in [0, 1].map(kind) {
+            let ticks = ticks
+                .iter()
+                .filter(|it| it.abs_diff(handed) <= 4 || *it % 4 == 0);
+            let hosts: Vec<_> = ticks.map(|it| host(failure, it)).collect();
+            println!("{failure:?}: {hosts:?}");
+        }
+    }
+}
+
+#[test]
+fn a_connection_that_it_has_opened_goes_along() {
+    // `pulse`, but to the echo service of the third node.
+    let imports = r#"(import "wasi_snapshot_preview1" "sock_open" (func $open (param i32 i32 i32) (result i32)))
+        (import "wasi_snapshot_preview1" "sock_connect" (func $connect (param i32 i32 i32) (result i32)))
+        (data (i32.const 16) "\18\00\00\00\04\00\00\00\0a\4d\00\03") (memory "#;
+    let dial = "(drop (call $open (i32.const 1) (i32.const 2) (i32.const 32)))
+        (drop (call $connect (i32.const 4) (i32.const 16) (i32.const 7))) (memory.fill";
+    let text = include_str!("../../../programs/pulse.wat")
+        .replace("(memory ", imports)
+        .replace("(memory.fill", dial)
+        .replace("$write (i32.const 1)", "$write (i32.const 4)");
+    let mut world = cluster_with(
+        &Segment::new(0),
+        &wat::parse_str(text).unwrap(),
+        "--connect 10.77.0.3:7 --replicas 0",
+    );
+    world.answer_of(2, "net serve echo; schedule scale one 1");
+    world.run_for(Duration::from_secs(3));
+    for node in [1, 2, 0] {
+        world.answer_of(2, &format!("schedule migrate one {}", node + 1));
+        world.run_for(Duration::from_secs(2));
+        let container = world
+            .kernel(node)
+            .around()
+            .get::<Containers>()
+            .scheduled("one-1");
+        let bytes = container.unwrap().links.meter.bytes;
+        assert!(bytes > 60, "{bytes} bytes went there and back");
+    }
+}
+
+#[test]
+fn memory_files_and_a_connection_go_along_over_a_bad_network() {
+    let lan = Segment::new(0);
+    let mut world = cluster_with(&lan, &programs::compile("visits").unwrap(), "--expose 80");
+    lan.set_faults(Faults {
+        loss_one_in: 20,
+        duplicate_one_in: 20,
+        reorder_one_in: 10,
+        ..Faults::default()
+    });
+    // The client is on the source, on neither node, and on the destination.
+    for count in 1..10 {
+        let page = world.answer_of(0, "net fetch http://one.mesh:8000/");
+        assert!(
+            page.contains(&format!("visits {count} {count} {count}")),
+            "{count}: {page}"
+        );
+        world.answer_of(2, &format!("schedule migrate one {}", count % 3 + 1));
+    }
+}
+
+#[test]
+fn a_program_that_only_claims_to_be_prepared_harms_nothing_else() {
+    let (pulse, returns) = (
+        include_str!("../../../programs/pulse.wat"),
+        "(if (global.get $state) (then return))",
+    );
+    for lie in [
+        "",
+        "(if (global.get $state) (then (i32.store (global.get 1) (i32.const -1)) return))",
+        "(if (global.get $state) (then (drop (memory.grow (i32.const 1))) unreachable))",
+    ] {
+        let program = wat::parse_str(pulse.replace(returns, lie)).unwrap();
+        let mut world = cluster_with(&Segment::new(0), &program, "");
+        let answer = world.ask(2, "schedule migrate one 2").text;
+        assert!(answer.contains("the container has stopped"), "{answer}");
+        world.run_for(Duration::from_secs(3));
+        assert!(world.answer_of(0, "containers").contains("running"));
+        assert_eq!(world.answer_of(1, "containers"), "none\n");
+    }
+}
+
+#[test]
+fn poweroff_drains_its_node_if_the_others_have_room() {
+    let mut world = cluster_with(&Segment::new(0), &programs::compile("pulse").unwrap(), "");
+    world.answer_of(0, "schedule drain 2; schedule drain 3");
+    let refusal = world.ask(0, "poweroff drain").text;
+    assert!(
+        refusal.contains("no other node has room for one-1"),
+        "{refusal}"
+    );
+    let answer = world.answer_of(0, "schedule enable 3; poweroff drain");
+    assert!(answer.ends_with("powering off\n"), "{answer}");
+    assert!(world.run_until(Duration::from_secs(2), |it| {
+        !it.machine(0).power_actions.is_empty()
+    }));
+    world.crash(0);
+    assert!(world.answer_of(2, "containers").contains("one-1"));
+}

@@ -1,0 +1,4 @@
+//! The HTTP API and the SSH server.
+
+mod http;
+mod ssh;

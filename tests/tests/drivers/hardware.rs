@@ -1,0 +1,364 @@
+//! A PC without virtio: NVMe, SATA, USB, network cards, the power button, `install`.
+
+use std::fs::{self, File};
+use std::net::IpAddr;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use rayos_tests::exchange::Exchange;
+use rayos_tests::lab::guest::Guest;
+use rayos_tests::lab::{GUEST, Lab, host};
+use rayos_tests::{form, poll, screen};
+use serde_json::json;
+use xtask::image::update;
+use xtask::qemu::devices::{Backend, Device, HARDWARE_ADDRESS, Role};
+use xtask::qemu::model::Model;
+use xtask::qemu::{Boot, Machine, Medium, Payload, Platform, Shape};
+use xtask::session::{Line, Session};
+use xtask::workspace::Scratch;
+
+use crate::drivers::hotplug::{address_of, qmp, soon};
+
+const WITHIN: Duration = Duration::from_secs(20);
+const UPDATE_KEY: [u8; 32] = [7; 32];
+const ADDRESS: IpAddr = IpAddr::V4(GUEST);
+
+fn disk(scratch: &Scratch, model: Model) -> Result<(PathBuf, Device)> {
+    let path = scratch.path().join(model.name);
+    File::create(&path)?.set_len(768 << 20)?;
+    Ok((
+        path.clone(),
+        Device::new("disk0", Role::Disk(path)).model(model),
+    ))
+}
+
+/// Repeats a command until its answer has this text.
+fn expect(guest: &mut Guest, command: &str, text: &str) -> Result<String> {
+    let mut said = String::new();
+    let seen = poll::until(text, WITHIN, || {
+        said = guest.attempt(command)?.1;
+        Ok(said.contains(text).then_some(()))
+    });
+    seen.with_context(|| format!("{command}: {said}\n{:?}", guest.attempt("log warn")))?;
+    Ok(said)
+}
+
+fn has_no_errors(guest: &mut Guest) -> Result<()> {
+    let stats = guest.ask("device stats")?;
+    ensure!(
+        stats.column("devices", "lies")?.iter().all(|it| **it == 0),
+        "{:?}",
+        guest.attempt("log warn")
+    );
+    guest.is_well()
+}
+
+/// Tries all models before it fails.
+fn with_each(models: &[Model], test: fn(Model) -> Result<()>) {
+    let (models, missing): (Vec<Model>, Vec<Model>) =
+        models.iter().partition(|it| it.is_emulated());
+    missing
+        .iter()
+        .for_each(|it| println!("{} is skipped: this QEMU does not have it", it.name));
+    let failures = models
+        .iter()
+        .filter_map(|it| test(*it).context(it.name).err());
+    let failures: Vec<_> = failures.map(|error| format!("{error:#}")).collect();
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+}
+
+#[test]
+fn every_disk_keeps_its_files_when_it_is_reset_or_unplugged_under_load() {
+    with_each(&Model::DISKS, |model| {
+        let scratch = Scratch::new()?;
+        let (path, device) = disk(&scratch, model)?;
+        fs::write(&path, vec![0x5a; 40 << 20])?;
+        let mut guest = Guest::boot_plain(&Shape::new(Boot::Pvh).virtio(device.clone()))?;
+        expect(&mut guest, "device list", "disk0")?;
+        guest.ask("disk zero disk0 1 81918 force")?;
+        let mut wanted = vec![0; 40 << 20];
+        wanted[..512].fill(0x5a);
+        wanted[(40 << 20) - 512..].fill(0x5a);
+        ensure!(fs::read(&path)? == wanted, "other sectors were zeroed");
+        let erase = if [Model::NVME, Model::SATA].contains(&model) {
+            "discard"
+        } else {
+            "zero"
+        };
+        for sector in [0, 81912] {
+            guest.ask(&format!("disk {erase} disk0 {sector} 8 force"))?;
+        }
+        guest.lay_out()?;
+        guest.ask("put kept.txt from before")?;
+        let devices = guest.ask("device list")?;
+        let controller = devices.column("attached", "controller")?[0]
+            .as_str()
+            .context("no address")?;
+        guest.ask("device load start 1 block 2MB 60")?;
+        guest.ask(&format!("device reset {controller}"))?;
+        guest.ask("disk read disk0 0")?;
+        // QEMU cannot unplug a SATA disk, and SCSI disks are not searched for again.
+        if [Model::NVME, Model::USB].contains(&model) {
+            qmp(&mut guest).unplug("disk0", soon())?;
+            expect(&mut guest, "ls", "no disk is formatted")?;
+            qmp(&mut guest).plug(&device, Platform::Q35, soon())?;
+        }
+        expect(&mut guest, "cat kept.txt", "from before")?;
+        has_no_errors(&mut guest)?;
+        press_power_button(guest)?;
+        Exchange::of(&path)?.check()
+    });
+}
+
+#[test]
+fn a_machine_without_pci_has_the_disk_and_the_card_that_its_settings_name() -> Result<()> {
+    let scratch = Scratch::new()?;
+    let (path, _) = disk(&scratch, Model::NVME)?;
+    let drive = format!("if=none,id=d,format=raw,file={}", path.display());
+    let mut shape = Shape::new(Boot::Pvh)
+        .platform(Platform::Microvm)
+        .device(&["-machine", "ioapic2=off"])
+        .device(&["-global", "virtio-mmio.force-legacy=false"])
+        .device(&["-drive", &drive, "-netdev", "user,id=n"])
+        .device(&["-device", "virtio-blk-device,drive=d,bus=virtio-mmio-bus.0"])
+        .device(&[
+            "-device",
+            "virtio-net-device,netdev=n,bus=virtio-mmio-bus.1",
+        ]);
+    // The third place is empty.
+    for place in 0..3 {
+        let (address, line) = (0xfeb0_0000u32 + 512 * place, 16 + place);
+        shape = shape.setting(&format!("virtio_mmio.device=512@{address:#x}:{line}"));
+    }
+    let mut guest = Guest::boot_plain(&shape)?;
+    expect(&mut guest, "log warn", "no virtio device at 0xfeb00400")?;
+    expect(&mut guest, "status", "10.0.2.15")?;
+    guest.lay_out()?;
+    guest.ask("put kept.txt from before")?;
+    guest.ask("device reset mmio0")?;
+    guest.ask("put second.txt from afterwards")?;
+    expect(&mut guest, "cat kept.txt", "from before")?;
+    let stats = guest.ask("device stats")?;
+    let interrupts = stats.column("devices", "interrupts")?;
+    ensure!(
+        interrupts.len() == 2 && interrupts.iter().all(|it| it.as_u64() > Some(0)),
+        "{interrupts:?}"
+    );
+    has_no_errors(&mut guest)
+}
+
+fn press_power_button(mut guest: Guest) -> Result<()> {
+    qmp(&mut guest).execute("system_powerdown", json!({}), soon())?;
+    let reason = qmp(&mut guest).shutdown_reason(soon());
+    ensure!(reason.as_deref() == Some("guest-shutdown"), "{reason:?}");
+    Ok(())
+}
+
+#[test]
+fn a_bad_sector_fails_its_own_request_and_no_other() {
+    with_each(&Model::DISKS, |model| {
+        let scratch = Scratch::new()?;
+        let (path, _) = disk(&scratch, model)?;
+        let drive = json!({"driver": "raw", "node-name": "bad", "file": {
+            "driver": "blkdebug", "inject-error": [{"event": "read_aio", "sector": 5000}],
+            "image": {"driver": "file", "filename": path}
+        }});
+        let mut shape = Shape::new(Boot::Pvh)
+            .platform(Platform::Pc)
+            .device(&["-blockdev", &drive.to_string()]);
+        let mut device = format!("{},drive=bad,serial=1", model.device);
+        if let Some(controller) = model.controller {
+            shape = shape.device(&["-device", &format!("{controller},id=controller")]);
+            device += ",bus=controller.0";
+        }
+        let mut guest = Guest::boot_plain(&shape.device(&["-device", &device]))?;
+        expect(&mut guest, "disk read disk0 5000", "failed at sector 5000")?;
+        guest.ask("disk read disk0 5001")?;
+        has_no_errors(&mut guest)?;
+        press_power_button(guest)
+    });
+}
+
+#[test]
+fn every_card_carries_streams_and_survives_a_reset_and_unplugging_under_load() {
+    with_each(&Model::CARDS, |model| {
+        let lab = Lab::new()?;
+        let device = lab.network_device().model(model);
+        let mut guest = Guest::boot(&lab.shape_with(device.clone()))?;
+        expect(&mut guest, "device list", "eth0")?;
+        guest.expect_reachable(&lab, ADDRESS)?;
+        let mut bytes = vec![0; 100_000];
+        rayos_kernel::base::prng::Prng::new(1).fill(&mut bytes);
+        // Often enough for every ring to wrap.
+        (0..40).try_for_each(|_| host::echo(&lab, ADDRESS, &bytes))?;
+        let card = address_of(&mut guest, "name", "eth0")?;
+        guest.ask("device load start 1 network 1MB 60 10.77.0.1:9")?;
+        guest.ask(&format!("device reset {card}"))?;
+        host::echo(&lab, ADDRESS, b"after a reset")?;
+        has_no_errors(&mut guest)?;
+        qmp(&mut guest).unplug("net0", soon())?;
+        expect(&mut guest, "device list", "eth0 was unplugged")?;
+        qmp(&mut guest).plug(&device, Platform::Q35, soon())?;
+        guest.expect_reachable(&lab, ADDRESS)?;
+        has_no_errors(&mut guest)
+    });
+}
+
+#[test]
+fn a_chain_of_hubs_with_all_kinds_of_devices_is_listed_and_can_be_unplugged() {
+    let mut shape = Shape::new(Boot::Pvh).device(&[
+        "-blockdev",
+        "null-co,node-name=null,size=3298534883328,read-zeroes=on",
+    ]);
+    for device in [
+        "nec-usb-xhci",
+        "usb-hub,port=1",
+        "usb-mouse,port=1.1",
+        "usb-ccid,port=1.2",
+        "usb-hub,port=1.8,id=hub",
+        "usb-storage,port=1.8.3,drive=null",
+        "usb-kbd,port=1.8.4",
+    ] {
+        shape = shape.device(&["-device", device]);
+    }
+    let mut guest = Guest::boot_plain(&shape).unwrap();
+    for text in [
+        "no driver for class 030102",
+        ".8.3 46f4:0001 USB disk",
+        ".8.4 0627:0001 USB keyboard",
+    ] {
+        expect(&mut guest, "device report", text).unwrap();
+    }
+    guest.ask("disk read disk0 6000000000").unwrap();
+
+    guest.ask("device load start 1 block 1MB 60").unwrap();
+    qmp(&mut guest).unplug("hub", soon()).unwrap();
+    expect(&mut guest, "log warn", "USB hub was unplugged").unwrap();
+    expect(&mut guest, "disk read disk0 0", "there is no disk").unwrap();
+
+    let keyboard = json!({"driver": "usb-kbd", "port": "1.5"});
+    qmp(&mut guest)
+        .execute("device_add", keyboard, soon())
+        .unwrap();
+    expect(&mut guest, "device report", ".5 0627:0001 USB keyboard").unwrap();
+    guest.is_well().unwrap();
+}
+
+fn installs(boot: Boot, model: Model) -> Result<()> {
+    let scratch = Scratch::new()?;
+    let (path, device) = disk(&scratch, model)?;
+    let card = Device::network("net0", Backend::User, HARDWARE_ADDRESS).model(Model::E1000E);
+    let pc = Shape::new(boot)
+        .medium(Medium::UsbStorage)
+        .virtio(card)
+        .setting(&update::setting(&UPDATE_KEY))
+        .device(&["-machine", "i8042=off"]);
+    let first = pc
+        .clone()
+        .virtio(device.clone())
+        .device(&["-device", "usb-kbd"]);
+    let mut guest = Guest::boot_plain(&first)?;
+    expect(&mut guest, "dhcp status", "10.0.2.15")?;
+    expect(&mut guest, "uptime", "\"started\":\"20")?;
+    let plan = expect(&mut guest, "install disk0", "run: ")?;
+    let command = plan
+        .split("run: ")
+        .nth(1)
+        .and_then(|it| it.split('"').next())
+        .context("no command")?;
+    let machine = guest.session.machine().context("no machine")?;
+    screen::type_line(machine, command)?;
+    screen::wait_for_text(
+        machine,
+        &["installed RayOS on disk0"],
+        &format!("install-{boot:?}"),
+        3 * WITHIN,
+    )?;
+    guest.ask("device report save hardware.txt")?;
+    has_no_errors(&mut guest)?;
+    press_power_button(guest)?;
+    let verdict = std::process::Command::new("sgdisk")
+        .arg("-v")
+        .arg(&path)
+        .output()?;
+    ensure!(
+        String::from_utf8_lossy(&verdict.stdout).contains("No problems found"),
+        "{verdict:?}"
+    );
+
+    // That the shell answers in JSON is a setting from the stick.
+    let pc = pc.virtio(device.with("bootindex=1"));
+    let mut guest = boot_installed(&pc)?;
+    expect(&mut guest, "cat hardware.txt", "8086:10d3 class 020000")?;
+    has_no_errors(&mut guest)?;
+    updates(guest, &pc)
+}
+
+fn boot_installed(pc: &Shape) -> Result<Guest> {
+    let machine = Machine::start(pc, &Payload::Installed, soon())?;
+    let mut session = Session::over(Line::to_machine(machine)?);
+    session.wait_until_ready(6 * WITHIN)?;
+    Ok(Guest { session })
+}
+
+/// Brings a file to the node over the network, and says what `update install` answers.
+fn offer(guest: &mut Guest, package: Vec<u8>) -> Result<String> {
+    let (port, _) = xtask::serve_once::serve_once(package)?;
+    expect(guest, "dhcp status", "10.0.2.15")?;
+    guest.ask(&format!("net fetch http://10.0.2.2:{port}/ -o new"))?;
+    Ok(guest.attempt("update install new")?.1)
+}
+
+/// A kernel with another help text stays; one that faults at its entry does not.
+fn updates(mut guest: Guest, pc: &Shape) -> Result<()> {
+    let mut kernel = update::stripped(&xtask::kernel::ensure(pc.build)?)?;
+    let help = b"update the kernel of an installed node";
+    let at = kernel
+        .windows(help.len())
+        .position(|it| it == help)
+        .context("no help text")?;
+    kernel[at..at + 6].copy_from_slice(b"UPDATE");
+    let good = update::package(&kernel, "good", &UPDATE_KEY)?;
+    let foreign = update::package(&kernel, "foreign", &[8; 32])?;
+    for (package, answer) in [
+        (&foreign[..9000], "not signed"),
+        (&good[..9000], "damaged"),
+        (&good[..], "reboot to try it"),
+    ] {
+        let said = offer(&mut guest, package.to_vec())?;
+        ensure!(said.contains(answer), "{said}");
+    }
+    // The power is cut each time.
+    drop(guest);
+    let mut guest = boot_installed(pc)?;
+    expect(&mut guest, "log info", "good is ready")?;
+    // The entry point, in the ELF header.
+    kernel[24..32].fill(0);
+    let said = offer(&mut guest, update::package(&kernel, "bad", &UPDATE_KEY)?)?;
+    ensure!(said.contains("reboot to try it"), "{said}");
+    drop(guest);
+    let crash = boot_installed(pc)
+        .err()
+        .context("the bad kernel was not tried")?;
+    ensure!(crash.to_string().contains("reset the machine"), "{crash:#}");
+    let mut guest = boot_installed(pc)?;
+    expect(&mut guest, "update status", "rolled back")?;
+    expect(&mut guest, "help update", "UPDATE the kernel").map(drop)
+}
+
+#[test]
+fn a_bios_stick_installs_itself_and_the_disk_boots() {
+    with_each(
+        &form::cases(vec![], || vec![Model::SATA, Model::NVME]),
+        |model| installs(Boot::Bios, model),
+    );
+}
+
+#[test]
+fn a_uefi_stick_installs_itself_and_the_disk_boots() {
+    with_each(
+        &form::cases(vec![Model::NVME], || vec![Model::NVME, Model::SATA]),
+        |model| installs(Boot::Uefi, model),
+    );
+}

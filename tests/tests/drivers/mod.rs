@@ -1,0 +1,5 @@
+//! Device drivers.
+
+mod devices;
+mod hardware;
+mod hotplug;

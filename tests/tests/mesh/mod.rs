@@ -1,0 +1,5 @@
+//! Load balancers and the service mesh.
+
+mod clients;
+mod pressure;
+mod tls;

@@ -1,0 +1,3 @@
+//! Monitoring and threat detection.
+
+mod threats;

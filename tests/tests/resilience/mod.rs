@@ -1,0 +1,3 @@
+//! State that survives a reboot.
+
+mod chronicle;

@@ -1,0 +1,4 @@
+//! Threads and real-time scheduling.
+
+pub mod real_time;
+mod selftest;

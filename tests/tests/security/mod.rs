@@ -1,0 +1,7 @@
+//! Access control, quotas and measured boot.
+
+mod attest;
+mod secrets;
+mod tenants;
+mod tpm;
+mod verifier;

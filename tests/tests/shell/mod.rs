@@ -1,0 +1,5 @@
+//! The shell and its consoles.
+
+mod scenarios;
+mod screen;
+mod serial;

@@ -1,0 +1,5 @@
+//! Files, volumes and logs.
+
+pub mod files;
+mod power_cut;
+mod replicas;

@@ -1,0 +1,5 @@
+//! xtask and the documentation.
+
+mod docs;
+mod guide;
+mod xtask_commands;

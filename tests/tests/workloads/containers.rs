@@ -1,0 +1,192 @@
+//! Compiled programs on a real machine: they run, and what they do wrong ends them and nobody else.
+
+use std::fs::{self, File};
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use rayos_kernel::base::digest::{Hex, sha256};
+use rayos_sim::{hostile, programs};
+use rayos_tests::lab::containers::{Node, compiled};
+use rayos_tests::lab::guest::Guest;
+use rayos_tests::{form, poll};
+use xtask::compile;
+use xtask::qemu::devices::{Backend, Device, HARDWARE_ADDRESS, Role};
+use xtask::qemu::{Boot, Display, Shape};
+use xtask::workspace::Scratch;
+
+use crate::storage::files::fetch;
+
+const WITHIN: Duration = Duration::from_secs(60);
+/// Programs, and how they end.
+const ENDS: [(&str, &str); 3] = [
+    ("hello", "exited"),
+    ("trap", "wasm trap: out of bounds memory access"),
+    ("deep", "wasm trap: call stack exhausted"),
+];
+
+/// What `containers` says of one of them.
+fn column(guest: &mut Guest, name: &str, column: &str) -> anyhow::Result<String> {
+    let report = guest.ask("containers")?;
+    let names = report.column("containers", "name")?;
+    let row = names.iter().position(|other| *other == name);
+    let values = report.column("containers", column)?;
+    let value = row.and_then(|row| values.get(row)?.as_str());
+    Ok(value.context("there is no such container")?.to_string())
+}
+
+fn run() -> anyhow::Result<()> {
+    let scratch = Scratch::new()?;
+    let mut codes = Vec::new();
+    let mut digests = Vec::new();
+    for name in ENDS.map(|(name, _)| name).into_iter().chain(["spin"]) {
+        let module = scratch.path().join(format!("{name}.wasm"));
+        fs::write(
+            &module,
+            programs::compile(name).map_err(anyhow::Error::msg)?,
+        )?;
+        let compiled = compile::program(&module, &module.with_extension("native"))?;
+        codes.push((name, fs::read(&compiled.path)?));
+        digests.push(compiled.setting.replace("native=", ""));
+    }
+    let image = scratch.path().join("disk.img");
+    File::create(&image)?.set_len(64 << 20)?;
+    let shape = Shape::new(Boot::Pvh)
+        .display(Display::Absent)
+        .setting(&format!("native={}", digests.join(",")))
+        .virtio(Device::new("disk0", Role::Disk(image)))
+        .virtio(Device::network("net0", Backend::User, HARDWARE_ADDRESS));
+    let mut guest = Guest::boot_plain(&shape)?;
+    guest.lay_out()?;
+    for (name, code) in &codes {
+        fetch(&mut guest, &format!("{name}.native"), code)?;
+    }
+    // One that never ends beside all others.
+    guest.ask("containers run spin.native")?;
+    for (name, end) in ENDS {
+        guest.ask(&format!("containers run {name}.native"))?;
+        let ended = poll::until(&format!("the end of {name}"), WITHIN, || {
+            let ending = column(&mut guest, name, "ending")?;
+            Ok((!ending.is_empty()).then_some(ending))
+        })?;
+        ensure!(ended == end, "{name}: {ended}");
+        ensure!(column(&mut guest, name, "engine")? == "native");
+    }
+    ensure!(column(&mut guest, "spin", "state")? == "running");
+    guest.ask("containers stop spin")?;
+    // Code that nobody vouches for.
+    fetch(
+        &mut guest,
+        "other.native",
+        &[&codes[0].1[..], &[0]].concat(),
+    )?;
+    let (is_ok, said) = guest.attempt("containers run other.native")?;
+    ensure!(!is_ok && said.contains("booted with native="), "{said}");
+    guest.is_well()
+}
+
+#[test]
+fn a_compiled_program_that_fails_harms_nobody() {
+    run().unwrap();
+}
+
+/// Programs that never wait. Some are hardly ever in their own code, and two count in a vector register.
+#[rustfmt::skip]
+const ENDLESS: [(&str, &str); 6] = [
+    ("tree", TREE),
+    ("fill", "(loop (memory.fill (i32.const 0) (i32.const 1) (i32.const 65000)) (br 0))"),
+    ("calls", "(loop (drop (call $random (i32.const 0) (i32.const 9000))) (br 0))"),
+    ("early", ") (start $early) (func $early (loop (br 0))"),
+    ("float-1", COUNTING),
+    ("float-2", COUNTING),
+];
+/// It is mostly in prologues and epilogues.
+const TREE: &str = "(call $tree (i32.const 60))) (func $tree (param i32) (if (local.get 0) (then
+    (call $tree (local.tee 0 (i32.sub (local.get 0) (i32.const 1))))
+    (return_call $tree (local.get 0))))";
+const COUNTING: &str = "(local f64 i64) (loop (br_if 0 (f64.eq
+    (local.tee 0 (f64.add (local.get 0) (f64.const 1)))
+    (f64.convert_i64_s (local.tee 1 (i64.add (local.get 1) (i64.const 1)))))))";
+
+#[test]
+fn preempted_programs_keep_their_registers_and_can_be_stopped() -> anyhow::Result<()> {
+    let scratch = Scratch::new()?;
+    let codes = ENDLESS
+        .iter()
+        .map(|(name, body)| compiled(&scratch, name, &hostile::module(body)));
+    let mut node = Node::boot_compiled(&codes.collect::<Result<Vec<_>, _>>()?)?;
+    node.run("tree", "often", "")?;
+    for _ in form::cases(vec![(); 20], || vec![(); 300]) {
+        node.guest.ask("containers restart often")?;
+    }
+    let mut areas = Vec::new();
+    for _ in 0..2 {
+        for (name, _) in ENDLESS {
+            node.run(name, name, "")?;
+        }
+        for (name, _) in ENDLESS {
+            poll::until(&format!("many slices of {name}"), WITHIN, || {
+                Ok((node.cell(name, "busy_ns")?.as_u64() > Some(100_000_000)).then_some(()))
+            })?;
+            node.guest.ask(&format!("containers stop {name}"))?;
+            node.guest.ask(&format!("containers remove {name}"))?;
+        }
+        areas.extend(
+            node.guest
+                .usage()?
+                .into_iter()
+                .find(|it| it.0 == "PROGRAM_AREAS_MAX"),
+        );
+    }
+    ensure!(
+        areas[0] == areas[1],
+        "stopped programs leave memory behind: {areas:?}"
+    );
+    node.guest.is_well()
+}
+
+/// The real compiler takes minutes to build. This one writes the same code for every module.
+fn stand_in_compiler(code: &[u8]) -> anyhow::Result<Vec<u8>> {
+    let data: String = code.iter().map(|byte| format!("\\{byte:02x}")).collect();
+    let length = code.len();
+    Ok(wat::parse_str(format!(
+        r#"(module
+      (import "wasi_snapshot_preview1" "path_open" (func $open (param i32 i32 i32 i32 i32 i64 i64 i32 i32) (result i32)))
+      (import "wasi_snapshot_preview1" "fd_write" (func $write (param i32 i32 i32 i32) (result i32)))
+      (memory (export "memory") 1)
+      (data (i32.const 0) "\10\00\00\00........code{data}")
+      (func (export "_start")
+        (i32.store (i32.const 4) (i32.const {length}))
+        (drop (call $open (i32.const 3) (i32.const 0) (i32.const 12) (i32.const 4) (i32.const 1)
+          (i64.const 64) (i64.const 0) (i32.const 0) (i32.const 8)))
+        (drop (call $write (i32.load (i32.const 8)) (i32.const 0) (i32.const 1) (i32.const 8)))))"#
+    ))?)
+}
+
+#[test]
+fn kept_code_is_measured_and_used_only_if_this_node_made_it() -> anyhow::Result<()> {
+    let (scratch, module) = (Scratch::new()?, hostile::module(""));
+    let own = compiled(&scratch, "hello", &module)?.path;
+    let compiler = compiled(&scratch, "compiler", &stand_in_compiler(&fs::read(&own)?)?)?;
+    let settings = compiler
+        .setting
+        .replace("native=", "disk-key=correct-horse compiler=");
+    let mut node = Node::boot_with("native", &settings, &[own.with_extension("wasm")])?;
+    node.put_file("compiler.bin", &fs::read(compiler.path)?)?;
+    let foreign = fs::read(compiled(&scratch, "evil", &hostile::module("unreachable"))?.path)?;
+    let path = format!("images/{}.code", Hex(&sha256(&[&module])));
+    node.put_file(&path, &[foreign, vec![0; 16]].concat())?;
+    for (name, is_kept) in [("first", false), ("second", true)] {
+        node.cut_power()?;
+        node.run("hello", name, "")?;
+        ensure!(node.ending(name)? == "exited");
+        let (_, log) = node.guest.attempt("log | match compiler")?;
+        let said = ["not from this node", " bytes"].map(|it| log.contains(it));
+        ensure!(said == [!is_kept; 2], "{log}");
+        let (_, events) = node.guest.attempt("tpm log")?;
+        ensure!(
+            events.contains(&compile::setting("code sha256", &fs::read(&own)?)),
+            "{events}"
+        );
+    }
+    node.guest.is_well()
+}
