@@ -20,7 +20,7 @@ pub fn view(view: &mut MemoryView) {
         let reserved = memory.ranges.iter().filter(|range| !range.is_memory());
         *view = MemoryView {
             total_bytes: frames.total_bytes(),
-            reserved_bytes: reserved.map(Range::bytes).sum(),
+            reserved_bytes: reserved.map(Range::bytes).fold(0, u64::saturating_add),
             free_bytes: frames.free_bytes(),
             kernel_image_bytes: frames.taken_bytes(Purpose::Image),
             heap_bytes: heap::share_bytes(),

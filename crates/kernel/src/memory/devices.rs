@@ -41,14 +41,17 @@ impl Devices {
     ) -> Result<u64, MemoryError> {
         let (physical, bytes) = range;
         let first = physical / PAGE_BYTES * PAGE_BYTES;
-        let length = (physical + bytes).next_multiple_of(PAGE_BYTES) - first;
+        // The firmware may name any address; a page table holds 52 bits.
+        let end = physical.checked_add(bytes).filter(|end| *end <= 1 << 52);
+        let end = end.ok_or(MemoryError::NoRegisters(physical))?;
+        let length = end.next_multiple_of(PAGE_BYTES) - first;
         let known = self.ranges.iter().find(|known| {
             known.physical <= first
                 && first + length <= known.physical + known.bytes
                 && known.protection == protection
         });
         if let Some(known) = known {
-            return Ok(known.address + physical - known.physical);
+            return Ok(known.address + (physical - known.physical));
         }
         let is_big = first.is_multiple_of(BIG_PAGE_BYTES) && length.is_multiple_of(BIG_PAGE_BYTES);
         let address = match is_big {
@@ -75,7 +78,7 @@ impl Devices {
         }
         // An unmapped page separates two devices.
         self.next = address + length + PAGE_BYTES;
-        Ok(address + physical - first)
+        Ok(address + (physical - first))
     }
 
     pub fn ranges(&self) -> &[Mapped] {

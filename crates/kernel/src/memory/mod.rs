@@ -159,7 +159,7 @@ impl fmt::Display for MemoryError {
             Self::AlreadyMapped(address) => write!(f, "{address:#x} is already mapped"),
             Self::NotMapped(address) => write!(f, "{address:#x} is not mapped"),
             Self::NoRegisters(address) => {
-                write!(f, "{address:#x} is RAM, not a device register")
+                write!(f, "{address:#x} is not the address of a device register")
             }
             Self::NoUsableMemory => f.write_str("the memory map has no usable memory"),
         }

@@ -24,7 +24,7 @@ pub fn init(ranges: &[Range], settings: &MemorySettings) -> Result<(), MemoryErr
     let fixed = image::segments().map(|segment| match segment.protection {
         Protection::Write => None,
         _ => translate(segment.start)
-            .map(|page| (page.physical, page.physical + segment.end - segment.start)),
+            .map(|page| (page.physical, page.physical + (segment.end - segment.start))),
     });
     address_space::map_direct(&mut space, &mut frames, direct_bytes, |start, end| {
         fixed
@@ -122,7 +122,7 @@ fn image_frames() -> (u64, u64) {
     let [first, _, last] = image::segments();
     match (translate(first.start), translate(last.end - PAGE_BYTES)) {
         (Some(start), Some(end))
-            if end.physical - start.physical == last.end - PAGE_BYTES - first.start =>
+            if end.physical == start.physical + (last.end - PAGE_BYTES - first.start) =>
         {
             (start.physical, end.physical + PAGE_BYTES)
         }
