@@ -25,6 +25,11 @@ const TABLE: u32 = 0x10;
 const MASKED: u32 = 1 << 16;
 
 impl Controller {
+    fn has_line(self, line: u32) -> bool {
+        let index = line.checked_sub(self.first_line);
+        index.is_some_and(|index| index < self.lines)
+    }
+
     fn read(self, register: u32) -> u32 {
         // SAFETY: the page is mapped uncached for this kernel's life; the lock
         // around the list keeps the two accesses together.
@@ -62,9 +67,7 @@ pub fn add(registers: u64, first_line: u32) -> bool {
 /// Masks or unmasks a line; a line that is not routed stays masked.
 pub fn set_masked(line: u32, is_masked: bool) {
     CONTROLLERS.with(|controllers| {
-        let owner = controllers.iter().find(|controller| {
-            (controller.first_line..controller.first_line + controller.lines).contains(&line)
-        });
+        let owner = controllers.iter().find(|it| it.has_line(line));
         if let Some(controller) = owner {
             let entry = TABLE + 2 * (line - controller.first_line);
             let bits = controller.read(entry);
@@ -77,9 +80,7 @@ pub fn set_masked(line: u32, is_masked: bool) {
 /// Routes `line` to `vector` on core `apic_id`; false if no controller has the line.
 pub fn route(line: u32, vector: u8, apic_id: u32, signal: Signal) -> bool {
     CONTROLLERS.with(|controllers| {
-        let owner = controllers.iter().find(|controller| {
-            (controller.first_line..controller.first_line + controller.lines).contains(&line)
-        });
+        let owner = controllers.iter().find(|it| it.has_line(line));
         let Some(controller) = owner else {
             return false;
         };
