@@ -203,7 +203,7 @@ fn remaining(
         Some(item) => {
             let start = if unit.is_absolute { 0 } else { from.now };
             let milliseconds = (item.expires - start) as i64;
-            (milliseconds + unit.milliseconds / 2) / unit.milliseconds
+            milliseconds.saturating_add(unit.milliseconds / 2) / unit.milliseconds
         }
     });
     Ok(())

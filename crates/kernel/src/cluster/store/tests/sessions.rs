@@ -19,6 +19,14 @@ fn a_pipeline_is_one_entry_and_is_answered_in_order() {
 }
 
 #[test]
+fn the_latest_expiry_time_can_be_read_in_seconds() {
+    let mut rig = Rig::new();
+    let client = rig.connect();
+    let reply = rig.ask(client, "SET a 1 PXAT 9223372036854775807\r\nEXPIRETIME a");
+    assert_eq!(reply, "+OK :9223372036854775");
+}
+
+#[test]
 fn reads_are_no_entries() {
     let mut rig = Rig::new();
     let client = rig.connect();
