@@ -11,6 +11,7 @@ use super::settings::Settings;
 use crate::base::virtual_processor::{Doorbell, State};
 use crate::base::wall_time::WallTime;
 use crate::memory::guest::GuestMemory;
+use crate::memory::sweep::{Aim, Swept};
 use crate::subsystem::Around;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -24,7 +25,7 @@ pub struct VirtualMachine {
     pub board: Mutex<Board>,
     /// A device has work for the control loop.
     pub has_news: AtomicBool,
-    /// The control loop has found it locked; the holder wakes it.
+    /// The control loop has found it locked, and serves no device until the holder clears this and wakes it.
     pub is_awaited: AtomicBool,
     /// Its processors are to end their slices.
     pub is_held: AtomicBool,
@@ -83,6 +84,13 @@ impl VirtualMachine {
 
     pub fn is_busy(&self) -> bool {
         self.is_awaited.load(SeqCst)
+    }
+
+    /// Compresses or moves some pages. For a job, whose end wakes the control loop.
+    pub fn sweep(&self, aim: Aim, from: u64) -> Swept {
+        let swept = self.board.lock().memory.sweep(aim, from);
+        self.is_awaited.store(false, SeqCst);
+        swept
     }
 }
 

@@ -124,7 +124,7 @@ impl Guests {
         index: usize,
     ) -> Option<impl FnOnce(Aim, u64) -> Swept + Send + use<>> {
         let machine = self.running().nth(index)?.machine.clone();
-        Some(move |aim, from| machine.board.lock().memory.sweep(aim, from))
+        Some(move |aim, from| machine.sweep(aim, from))
     }
 
     fn check_new(&mut self, settings: &Settings) -> Result<(), Failure> {
