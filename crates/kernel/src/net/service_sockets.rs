@@ -5,7 +5,7 @@ use super::datagram_sockets::{Datagrams, SocketId};
 use super::dhcp::Addresses;
 use super::http3::Http3Streams;
 use super::network::Network;
-use super::outlet::Outlet;
+use super::outlet::{Hop, Outlet};
 use super::packet::{Endpoint, protocol};
 use super::ports::Ports;
 use super::segment::SegmentSink;
@@ -284,6 +284,15 @@ impl Datagrams for OutletDatagrams<'_, '_> {
 
     fn send(&mut self, socket: SocketId, to: Endpoint, payload: &[u8]) -> bool {
         self.0.borrow_mut().send_udp(socket, to, payload).is_ok()
+    }
+
+    fn is_resolving(&mut self, to: Endpoint) -> bool {
+        let mut outlet = self.0.borrow_mut();
+        let Some(leg) = outlet.leg(Tenant::KERNEL, None, to.address, None) else {
+            return false;
+        };
+        let neighbours = &mut outlet.stack.neighbours;
+        matches!(leg.hop, Hop::Neighbour(hop) if neighbours.is_awaited(leg.interface, hop))
     }
 
     fn receive(&mut self, socket: SocketId, take: &mut dyn FnMut(Endpoint, &[u8])) -> bool {

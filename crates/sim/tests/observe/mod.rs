@@ -2,4 +2,5 @@
 
 mod capacity;
 mod measurements;
+mod syslog;
 mod threats;

@@ -252,7 +252,8 @@ impl Syslog {
         let socket = self.socket.or_else(|| datagrams.open());
         self.socket = socket;
         let mut is_sent = |line: &String| {
-            socket.is_some_and(|socket| datagrams.send(socket, to, line.as_bytes()))
+            !datagrams.is_resolving(to)
+                && socket.is_some_and(|socket| datagrams.send(socket, to, line.as_bytes()))
         };
         let sent = self.lines.iter().take_while(|line| is_sent(line)).count();
         self.counters.sent += sent as u64;
