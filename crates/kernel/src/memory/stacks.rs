@@ -7,7 +7,7 @@ use crate::base::fixed::Text;
 use crate::limits::{STACK_SLOTS_MAX, THREAD_NAME_MAX};
 
 /// Bytes that are looked at together.
-const STRIDE: usize = 64;
+const STRIDE: usize = 256;
 
 pub type Owner = Text<THREAD_NAME_MAX>;
 
@@ -50,8 +50,13 @@ impl Stack {
         // Most of a stack is never used, so it is passed over in strides.
         let strides = (self.bottom()..self.top()).step_by(STRIDE);
         let is_used = |start: &u64| {
-            let words = (*start..).step_by(8).take(STRIDE / 8);
-            words.fold(0, |all, at| all | word(at)) != 0
+            // Unlike iterator adapters, this loop is unrolled without link-time optimisation.
+            let (mut all, mut offset) = (0, 0);
+            while offset < STRIDE as u64 {
+                all |= word(start.wrapping_add(offset));
+                offset += 8;
+            }
+            all != 0
         };
         let mut used = strides.into_iter().filter(is_used);
         let deepest = used
