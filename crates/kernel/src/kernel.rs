@@ -137,6 +137,12 @@ impl Kernel {
         if self.is_stopped {
             return None;
         }
+        let next = self.run_phases();
+        self.around.pauses.on_sleep(next);
+        next
+    }
+
+    fn run_phases(&mut self) -> Option<Instant> {
         let mut now = self.around.now();
         self.around.begin_tick(now);
         let phases = [Self::sense, Self::decide, Self::shell, Self::act];
@@ -145,6 +151,7 @@ impl Kernel {
             now = self.account(index, now);
         }
         self.around.end_tick();
+        self.around.skip_pauses(now);
         let polls_at = self.around.polls_at.take();
         if polls_at.is_none() && self.around.machine.rest_devices(now) {
             return Some(now);
@@ -184,6 +191,7 @@ impl Kernel {
     /// Rings to drivers, sectors to askers, frames to connections, keys to consoles.
     fn sense(&mut self) {
         let now = self.around.now();
+        self.around.skip_pauses(now);
         self.around.machine.poll_devices(now);
         if self.around.machine.take_power_button() {
             self.around.on_power_button();

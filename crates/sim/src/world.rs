@@ -19,6 +19,7 @@ struct Node {
     /// When the kernel wants to run though nothing arrives.
     deadline: Option<Instant>,
     is_off: bool,
+    paused_until: Instant,
 }
 
 impl World {
@@ -32,6 +33,7 @@ impl World {
             kernel: Kernel::new(SimMachine::new(settings)),
             deadline: Some(Instant::ZERO),
             is_off: false,
+            paused_until: Instant::ZERO,
         });
         Self {
             now: Instant::ZERO,
@@ -64,6 +66,11 @@ impl World {
     /// Makes the kernel's next tick due now, as an interrupt does.
     pub fn wake(&mut self, node: usize) {
         self.nodes[node].deadline = Some(self.now);
+    }
+
+    /// Stops a node's processor from now on, as a host does. Its clock and its devices go on.
+    pub fn pause(&mut self, node: usize, span: Duration) {
+        self.nodes[node].paused_until = self.now + span;
     }
 
     /// Cuts the power of a node: its memory is gone, and of what its disks had not
@@ -146,6 +153,7 @@ impl Node {
             return None;
         }
         let event = self.kernel.machine::<SimMachine>().next_event();
-        self.deadline.into_iter().chain(event).min()
+        let next = self.deadline.into_iter().chain(event).min()?;
+        Some(next.max(self.paused_until))
     }
 }

@@ -2,7 +2,8 @@
 
 use super::vectors::{DEVICE_LAST, RESCHEDULE, SPURIOUS, TIMER};
 use super::{clock, core_local, cpu};
-use crate::base::time::{Duration, Instant};
+use crate::base::calibration::measure_rate;
+use crate::base::time::Instant;
 use crate::limits::CORES_MAX;
 use core::sync::atomic::{AtomicU64, Ordering::*};
 use spin::Once;
@@ -25,6 +26,7 @@ const TIMER_CURRENT: u32 = 0x39;
 const TIMER_DIVIDE: u32 = 0x3e;
 
 const MASKED: u32 = 1 << 16;
+const PERIODIC_MODE: u32 = 1 << 17;
 const TSC_DEADLINE_MODE: u32 = 2 << 17;
 const NON_MASKABLE: u32 = 4 << 8;
 const INIT: u32 = 5 << 8;
@@ -139,16 +141,14 @@ fn set_timer_mode(kind: TimerKind) {
 }
 
 fn measure_timer() -> u64 {
-    const SAMPLE: Duration = Duration::from_micros(1_000);
     write(TIMER_DIVIDE, DIVIDE_BY_1);
-    write(TIMER_ENTRY, MASKED);
-    let start = clock::now();
+    // Periodic, so that it still counts after a pause of the machine.
+    write(TIMER_ENTRY, MASKED | PERIODIC_MODE);
     write(TIMER_INITIAL, u32::MAX);
-    while clock::now().since(start) < SAMPLE {}
-    let (ticks, end) = (u32::MAX - read(TIMER_CURRENT), clock::now());
+    let ticks = || u64::from(!read(TIMER_CURRENT));
+    let hz = measure_rate(ticks, || clock::now().as_nanos(), 1_000_000_000, u64::MAX);
     write(TIMER_INITIAL, 0);
-    let nanos = end.since(start).as_nanos().max(1);
-    (u64::from(ticks) * 1_000_000_000 / nanos).max(1)
+    hz.unwrap_or(0).max(1)
 }
 
 pub fn timer_name() -> &'static str {

@@ -6,6 +6,8 @@ const SPANS_A_SECOND: u64 = 500;
 const READINGS: usize = 4;
 /// A timer that has not advanced by then is missing.
 const LOOKS_MAX: usize = 250_000;
+/// The last attempt counts even if it was paused.
+const ATTEMPTS_MAX: usize = 8;
 
 /// Ticks a second. `timer` counts upwards at `timer_hz`, in the bits of `mask`.
 pub fn measure_rate(
@@ -14,14 +16,23 @@ pub fn measure_rate(
     timer_hz: u64,
     mask: u64,
 ) -> Option<u64> {
-    let (first, start) = read_together(&ticks, &timer)?;
-    let (counted, end) = (0..LOOKS_MAX).find_map(|_| {
-        let (count, end) = read_together(&ticks, &timer)?;
-        let counted = count.wrapping_sub(first) & mask;
-        (counted > timer_hz / SPANS_A_SECOND).then_some((counted, end))
-    })?;
-    let elapsed = u128::from(end.wrapping_sub(start));
-    Some((elapsed * u128::from(timer_hz) / u128::from(counted)) as u64)
+    let mut rate = None;
+    for _ in 0..ATTEMPTS_MAX {
+        let (first, start) = read_together(&ticks, &timer)?;
+        let (mut end, mut longest_step) = (start, 0);
+        let counted = (0..LOOKS_MAX).find_map(|_| {
+            let (count, now) = read_together(&ticks, &timer)?;
+            (end, longest_step) = (now, now.wrapping_sub(end).max(longest_step));
+            Some(count.wrapping_sub(first) & mask).filter(|it| *it > timer_hz / SPANS_A_SECOND)
+        })?;
+        let elapsed = end.wrapping_sub(start);
+        rate = Some((u128::from(elapsed) * u128::from(timer_hz) / u128::from(counted)) as u64);
+        // A longer step is a pause, in which a counter may have wrapped: the PIT's does in 55 ms.
+        if longest_step <= elapsed / 4 {
+            break;
+        }
+    }
+    rate
 }
 
 /// The timer and the ticks at one moment. A host or the firmware can stop the core between two
@@ -46,15 +57,16 @@ mod tests {
     #[test]
     fn a_pause_at_any_moment_leaves_the_rate_right() {
         // Each reading takes 5 us, so the measurement has about 400.
-        for paused_at in 0..500 {
+        let pauses = [4_000, MASK + 100, 3 * MASK + 4_000];
+        for (paused_at, pause) in (0..500).flat_map(|at| pauses.map(|pause| (at, pause))) {
             let (readings, micros) = (Cell::new(0), Cell::new(MASK - 1_000));
             let read = || {
                 let is_paused = readings.replace(readings.get() + 1) == paused_at;
-                micros.set(micros.get() + if is_paused { 4_000 } else { 5 });
+                micros.set(micros.get() + if is_paused { pause } else { 5 });
                 micros.get()
             };
             let rate = measure_rate(|| read() * 3_000, || read() & MASK, TIMER_HZ, MASK);
-            assert_eq!(rate, Some(3_000_000_000), "paused at {paused_at}");
+            assert_eq!(rate, Some(3_000_000_000), "{pause} us at {paused_at}");
         }
     }
 

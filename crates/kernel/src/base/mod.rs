@@ -44,6 +44,7 @@ pub mod names;
 pub mod network_port;
 pub mod numa;
 pub mod panel;
+pub mod pause;
 pub mod prng;
 pub mod profiler;
 pub mod protobuf;
@@ -51,6 +52,8 @@ pub mod quantity;
 pub mod registers;
 #[macro_use]
 pub mod report;
+#[cfg(not(target_os = "none"))]
+pub mod seeds;
 pub mod sensors;
 pub mod service;
 pub mod span;

@@ -1,5 +1,6 @@
 //! The TPM interface of a machine: asynchronous commands.
 
+use crate::base::pause::Pause;
 use crate::base::time::Instant;
 use core::fmt;
 
@@ -14,6 +15,9 @@ pub trait TpmPort {
     ///
     /// It never waits; one call accesses the device a bounded number of times.
     fn poll(&mut self, now: Instant, answer: &mut [u8]) -> Option<Result<usize, TpmFault>>;
+
+    /// Takes a pause of the machine out of the timeout of the command that is under way.
+    fn on_pause(&mut self, _pause: Pause) {}
 
     /// When it wants to be polled again; `None` when nothing is under way.
     fn next_deadline(&self, now: Instant) -> Option<Instant>;

@@ -5,7 +5,7 @@ use super::notes::LOG;
 use super::screen;
 use crate::arch::clock;
 use crate::base::log::Level;
-use crate::base::time::{Duration, Instant};
+use crate::base::time::Instant;
 use crate::kernel::Kernel;
 use crate::limits::LARGE_STACK_BYTES;
 use crate::sched::{self, PRIORITY_NORMAL, Spawn, ThreadId};
@@ -76,8 +76,8 @@ pub fn thread() -> Option<ThreadId> {
     THREAD.get().copied()
 }
 
-/// How long the running tick has run.
-pub fn tick_runs_for(now: Instant) -> Option<Duration> {
+/// When the running tick began.
+pub fn tick_start() -> Option<Instant> {
     let since = TICK_SINCE.load(Acquire);
-    (since != 0).then(|| now.since(Instant::from_nanos(since)))
+    (since != 0).then_some(Instant::from_nanos(since))
 }

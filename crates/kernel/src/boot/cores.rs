@@ -4,6 +4,7 @@ use super::notes::{Missing, note};
 use crate::arch::smp::Parameters;
 use crate::arch::{apic, clock, core_local, cpu, gdt, traps};
 use crate::base::fixed::{Text, Vec};
+use crate::base::pause::{PauseCursor, PauseDetector};
 use crate::base::sync::IrqLock;
 use crate::base::time::Duration;
 use crate::drivers::acpi::Acpi;
@@ -102,9 +103,15 @@ fn start_listed(ids: &[u32]) -> Result<(), MemoryError> {
 
 /// Waits until the first core and `others` are online; false when time ran out.
 fn wait_for(others: usize, patience: Duration) -> bool {
-    let deadline = clock::now() + patience;
+    let (pauses, mut cursor) = (PauseDetector::default(), PauseCursor::default());
+    let mut deadline = None;
     while core_local::online().count() <= others {
-        if clock::now() >= deadline {
+        let now = clock::now();
+        let deadline = deadline.get_or_insert(now + patience);
+        if let Some(pause) = pauses.take(now, &mut cursor) {
+            pause.postpone(deadline);
+        }
+        if now >= *deadline {
             return false;
         }
         core::hint::spin_loop();

@@ -21,6 +21,7 @@ use crate::base::machine::{
 };
 use crate::base::metric::Usage;
 use crate::base::network_port::NetworkPort;
+use crate::base::pause::Pause;
 use crate::base::profiler::Profiler;
 use crate::base::sensors::Sensors;
 use crate::base::time::{Clock, Instant};
@@ -285,6 +286,12 @@ impl Machine for Metal {
     fn poll_devices(&mut self, now: Instant) {
         if let Some(devices) = &mut self.devices {
             devices.poll(now);
+        }
+    }
+
+    fn on_pause(&mut self, pause: Pause) {
+        if let Some(devices) = &mut self.devices {
+            devices.on_pause(pause);
         }
     }
 

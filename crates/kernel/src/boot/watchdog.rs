@@ -2,6 +2,8 @@
 //!
 //! It runs before every other thread. On a machine with one core it needs the
 //! timer's interrupt; a loop that hangs there with interrupts off is not caught.
+//!
+//! It counts its own checks, not time, so a pause of the machine counts as one interval at most.
 
 use super::control;
 use super::notes::log;
@@ -12,9 +14,10 @@ use crate::failure;
 use crate::limits::STACK_BYTES;
 use crate::sched::{self, PRIORITY_WATCHDOG, Spawn};
 
-/// A tick has a budget of milliseconds; one that takes this long never ends.
-const PATIENCE: Duration = Duration::from_secs(4);
 const INTERVAL: Duration = Duration::from_secs(1);
+/// A tick has a budget of milliseconds, but a starved virtual machine can need seconds for it.
+/// This is the threshold of Linux's soft lockup detector.
+const INTERVALS_MAX: u32 = 20;
 
 pub fn start() {
     let last = core_local::online().map(|(index, _)| index).last();
@@ -35,14 +38,17 @@ pub fn start() {
 }
 
 fn run(_: usize) {
+    let (mut watched, mut intervals) = (None, 0);
     loop {
-        let now = clock::now();
-        if let Some(ran) = control::tick_runs_for(now)
-            && ran >= PATIENCE
-            && let Some(thread) = control::thread()
+        let start = control::tick_start();
+        let is_same_tick = start.is_some() && start == watched;
+        intervals = if is_same_tick { intervals + 1 } else { 0 };
+        if intervals >= INTERVALS_MAX
+            && let (Some(start), Some(thread)) = (start, control::thread())
         {
-            failure::on_hang(thread, ran);
+            failure::on_hang(thread, clock::now().since(start));
         }
-        sched::sleep_until(now + INTERVAL);
+        watched = start;
+        sched::sleep_until(clock::now() + INTERVAL);
     }
 }

@@ -13,6 +13,7 @@ use crate::base::fixed::Text;
 use crate::base::log::Level;
 use crate::base::measurement::{Value, Visit, hand_out};
 use crate::base::metric::Usage;
+use crate::base::pause::PauseCursor;
 use crate::base::span::{Context, Spans, TraceId};
 use crate::base::time::{Duration, Instant};
 use crate::net::network::Network;
@@ -48,6 +49,7 @@ struct Member {
     bulk: Bulk,
     /// Were datagrams left for the next tick?
     is_behind: bool,
+    pause_cursor: PauseCursor,
 }
 
 impl Cluster {
@@ -197,6 +199,13 @@ impl Cluster {
 }
 
 impl Member {
+    fn skip_pauses(&mut self, now: Instant, around: &Around) {
+        if let Some(pause) = around.pauses.take(now, &mut self.pause_cursor) {
+            self.transport.on_pause(pause);
+            self.bulk.on_pause(pause);
+        }
+    }
+
     fn new(around: &mut Around, node: u8, key: Key, contact: Option<IpAddr>) -> Option<Self> {
         let mut peers = around.boot().config.cluster.peers.clone();
         if let Some(contact) = contact {
@@ -223,6 +232,7 @@ impl Member {
             traces: Traces::default(),
             bulk: Bulk::new(u64::from_le_bytes([a, b, c, d, e, f, g, h])),
             is_behind: false,
+            pause_cursor: PauseCursor::default(),
         })
     }
 }
@@ -232,6 +242,7 @@ impl Subsystem for Cluster {
         let (now, Some(member)) = (around.now(), &mut self.member) else {
             return;
         };
+        member.skip_pauses(now, around);
         around.with(|network: &mut Network, around| {
             let mut outlet = network.outlet(now, &mut around.machine, &mut around.handlers);
             member.is_behind = false;
@@ -277,6 +288,7 @@ impl Subsystem for Cluster {
         let (now, Some(member)) = (around.now(), &mut self.member) else {
             return;
         };
+        member.skip_pauses(now, around);
         let neighbourhood = around.get::<Network>().neighbourhood();
         let everybody = neighbourhood.and_then(|own| own.broadcast());
         member.transport.step(now, everybody.map(IpAddr::V4));

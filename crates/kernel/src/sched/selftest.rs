@@ -22,8 +22,9 @@ use core::sync::atomic::{
 
 const NO_FAILURE: u64 = u64::MAX;
 const PLAYERS_MAX: usize = 16;
-/// A wake-up takes microseconds; after this time it is considered lost.
-const PATIENCE: Duration = Duration::from_secs(5);
+/// A wake-up is considered lost after so many checks without progress: 5 s, not counting pauses of the whole machine.
+const STALLED_CHECKS_MAX: u32 = 2_500;
+const CHECK_INTERVAL: Duration = Duration::from_millis(2);
 
 static NAME: IrqLock<&str> = IrqLock::new("");
 static IS_RUNNING: AtomicBool = AtomicBool::new(false);
@@ -214,16 +215,17 @@ fn open_ring() {
 /// Starts the test when all threads are ready; ends it if there is no progress.
 fn judge(_: usize) {
     open_ring();
-    let mut seen = (0, clock::now());
+    let (mut seen, mut stalled_checks) = (0, 0);
     while TURN.load(Acquire) < GOAL.load(Acquire) {
-        let (turn, now) = (TURN.load(Acquire), clock::now());
-        if turn != seen.0 {
-            seen = (turn, now);
-        } else if now.since(seen.1) > PATIENCE {
+        let turn = TURN.load(Acquire);
+        stalled_checks += 1;
+        if turn != seen {
+            (seen, stalled_checks) = (turn, 0);
+        } else if stalled_checks > STALLED_CHECKS_MAX {
             note(false, turn);
             GOAL.store(0, Release);
         }
-        sleep_until(now + Duration::from_millis(2));
+        sleep_until(clock::now() + CHECK_INTERVAL);
     }
     open_ring();
     leave();

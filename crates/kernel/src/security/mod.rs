@@ -14,6 +14,7 @@ mod turn;
 
 use crate::base::boot_inputs::{BootInputs, Measured};
 use crate::base::digest::Digest;
+use crate::base::pause::PauseCursor;
 use crate::base::tenant::Tenant;
 use crate::subsystem::Answer;
 use alloc::boxed::Box;
@@ -47,6 +48,7 @@ pub struct Security {
     /// The state of the measured boot that has been recorded in the trail.
     told: turn::Told,
     secrets: SecretFacts,
+    pause_cursor: PauseCursor,
 }
 
 /// What the machine provides at boot.
@@ -83,6 +85,7 @@ impl Security {
             anchoring: None,
             told: turn::Told::default(),
             secrets: setup.secrets,
+            pause_cursor: PauseCursor::default(),
         })
     }
 

@@ -209,6 +209,9 @@ impl Subsystem for Security {
 
     fn step(&mut self, around: &mut Around) {
         let now = around.now();
+        if let Some(pause) = around.pauses.take(now, &mut self.pause_cursor) {
+            self.measured.on_pause(pause, around.machine.tpm());
+        }
         Security::step(self, now, around.machine.tpm(), &around.handlers);
         self.measure_code(around);
         if let Some(reason) = self.measured.take_news() {

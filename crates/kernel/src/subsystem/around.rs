@@ -14,6 +14,7 @@ use crate::arch::view::{CpuView, InterruptsView};
 use crate::base::evidence::EvidenceQueue;
 use crate::base::log::{Level, Log};
 use crate::base::machine::{BootView, PowerAction};
+use crate::base::pause::{PauseCursor, PauseDetector};
 use crate::base::span::Spans;
 use crate::base::time::{Duration, Instant};
 use crate::base::trace::Trace;
@@ -40,6 +41,7 @@ pub struct Around {
     pub tick: TickView,
     /// As far as it is known; `outbound` keeps it right.
     pub clock: WallClock,
+    pub pauses: PauseDetector,
     pub seen: Box<Seen>,
     /// What requests take, on the traces that they belong to.
     pub spans: Spans,
@@ -58,6 +60,7 @@ pub struct Around {
     places: Vec<Place>,
     attention: Attention,
     has_opened: bool,
+    pause_cursor: PauseCursor,
     /// The power is to go once all is on the disk, or at that time.
     power_wanted: Option<(PowerAction, Instant)>,
 }
@@ -76,6 +79,7 @@ impl Around {
             handlers: Box::new(DeviceHandlers::new()),
             tick: TickView::default(),
             clock: WallClock::default(),
+            pauses: PauseDetector::default(),
             seen: Box::default(),
             spans: Spans::new(1),
             jobs: Jobs::default(),
@@ -89,6 +93,7 @@ impl Around {
             places: Vec::with_capacity(roster.len()),
             attention: Attention::new(roster.len()),
             has_opened: false,
+            pause_cursor: PauseCursor::default(),
             power_wanted: None,
         });
         for entry in roster {
@@ -353,8 +358,9 @@ impl Around {
     /// The machine is to go off or to start anew, once everything has settled.
     pub fn want_power(&mut self, action: PowerAction) {
         // Whoever asks again, or for something else, does not begin a new wait.
-        let at = self.power_wanted.map(|(_, at)| at);
-        let at = at.unwrap_or_else(|| self.now() + POWER_PATIENCE);
+        let now = self.now();
+        self.skip_pauses(now);
+        let at = self.power_deadline().unwrap_or(now + POWER_PATIENCE);
         self.power_wanted = Some((action, at));
         self.each(|subsystem, _| subsystem.settle());
     }
@@ -370,6 +376,16 @@ impl Around {
         self.want_power(PowerAction::PowerOff);
     }
 
+    /// Takes pauses out of the timeouts of the drivers and of the power-off.
+    pub fn skip_pauses(&mut self, now: Instant) {
+        if let Some(pause) = self.pauses.take(now, &mut self.pause_cursor) {
+            self.machine.on_pause(pause);
+            if let Some((_, at)) = &mut self.power_wanted {
+                pause.postpone(at);
+            }
+        }
+    }
+
     /// When the power goes at the latest.
     pub fn power_deadline(&self) -> Option<Instant> {
         self.power_wanted.map(|(_, at)| at)
@@ -377,13 +393,15 @@ impl Around {
 
     /// Switches the power when it is time; on metal it does not return then.
     pub fn maybe_power(&mut self) -> bool {
-        let Some((action, at)) = self.power_wanted else {
+        let Some((action, _)) = self.power_wanted else {
             return false;
         };
+        let now = self.now();
+        self.skip_pauses(now);
         let is_settled = self
             .subsystems()
             .all(|subsystem| subsystem.is_settled(self));
-        if !is_settled && self.now() < at {
+        if !is_settled && Some(now) < self.power_deadline() {
             return false;
         }
         self.power_wanted = None;

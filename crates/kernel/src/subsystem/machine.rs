@@ -16,6 +16,7 @@ use crate::base::machine::{
 };
 use crate::base::metric::Usage;
 use crate::base::network_port::NetworkPort;
+use crate::base::pause::Pause;
 use crate::base::profiler::Profiler;
 use crate::base::sensors::Sensors;
 use crate::base::time::{Clock, Instant};
@@ -86,6 +87,8 @@ pub trait Machine: Any {
     }
     /// Looks after the devices: what has interrupted, what is due.
     fn poll_devices(&mut self, _now: Instant) {}
+    /// The control loop did not run for a while; no device is to blame for that time.
+    fn on_pause(&mut self, _pause: Pause) {}
     /// Were all devices tried that the machine came with? Before, no command is taken.
     fn are_devices_started(&self) -> bool {
         true

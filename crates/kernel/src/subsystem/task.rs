@@ -9,6 +9,7 @@ use super::answer::{Answer, Reply, question};
 use super::around::Around;
 use super::failure::Failure;
 use crate::base::machine::PowerAction;
+use crate::base::pause::PauseCursor;
 use crate::base::report::Report;
 use crate::base::time::{Duration, Instant};
 use alloc::boxed::Box;
@@ -71,6 +72,7 @@ pub struct Task {
     limit: Duration,
     /// Once it has begun.
     deadline: Option<Instant>,
+    pause_cursor: PauseCursor,
     shared: Rc<Shared>,
     bell: Arc<Bell>,
     work: Pin<Box<dyn Future<Output = Result<(), Failure>>>>,
@@ -117,6 +119,7 @@ impl Task {
             purpose,
             limit,
             deadline: None,
+            pause_cursor: PauseCursor::default(),
             shared,
             bell: Arc::new(Bell(AtomicBool::new(true))),
             work: Box::pin(async move { work(cx).await }),
@@ -130,6 +133,9 @@ impl Task {
         report: &mut Box<Report>,
     ) -> Option<Result<(), Failure>> {
         let now = around.now();
+        if let Some(pause) = around.pauses.take(now, &mut self.pause_cursor) {
+            self.deadline.iter_mut().for_each(|it| pause.postpone(it));
+        }
         let looks_until = self.shared.looks_until.get();
         let deadline = match looks_until {
             Some(_) => *self.deadline.insert(now + self.limit),

@@ -15,7 +15,8 @@ impl Around {
                 *known = known.merge(usage);
                 return;
             }
-            debug_assert!(
+            #[cfg(not(target_os = "none"))]
+            assert!(
                 self.limits().any(|limit| limit.name == usage.name),
                 "{} is in use and no limit",
                 usage.name

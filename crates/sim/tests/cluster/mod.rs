@@ -2,6 +2,7 @@
 
 mod bft;
 mod joining;
+mod pause;
 mod raft;
 mod shards;
 mod store;

@@ -1,5 +1,6 @@
 //! DHCP clients and every kind of server, on a simulated link.
 
+use rayos_kernel::base::seeds::seeds;
 use rayos_kernel::base::time::Duration;
 use rayos_kernel::net::dhcp::{Flaw, Input, LEASE_FOR_EVER, MessageType};
 use rayos_sim::dhcp::{DhcpServer, Fault, Link};
@@ -311,8 +312,8 @@ fn absurd_leases_and_addresses_are_refused_and_counted_by_kind() {
 }
 
 #[test]
-fn eight_clients_side_by_side_have_eight_addresses() {
-    for seed in 0..10 {
+fn eight_clients_side_by_side_have_eight_addresses_for_any_seed() {
+    for seed in seeds(0..10) {
         let mut link = Link::new(seed, 8, vec![DhcpServer::new(1, seed)]);
         link.loss_one_in = 5;
         link.twice_one_in = 5;
@@ -325,9 +326,9 @@ fn eight_clients_side_by_side_have_eight_addresses() {
 }
 
 #[test]
-fn whatever_a_server_did_a_healed_one_gives_a_lease() {
-    for fault in Fault::all() {
-        for seed in 0..10 {
+fn whatever_a_server_did_a_healed_one_gives_a_lease_for_any_seed() {
+    for seed in seeds(0..10) {
+        for fault in Fault::all() {
             let mut link = one(seed, Some(fault));
             link.loss_one_in = 4;
             link.twice_one_in = 4;
@@ -346,9 +347,9 @@ fn whatever_a_server_did_a_healed_one_gives_a_lease() {
 }
 
 #[test]
-fn no_fault_beside_an_honest_server_keeps_a_client_without_an_address() {
-    for fault in Fault::all() {
-        for seed in 0..10 {
+fn no_fault_beside_an_honest_server_keeps_a_client_without_an_address_for_any_seed() {
+    for seed in seeds(0..10) {
+        for fault in Fault::all() {
             let mut liar = DhcpServer::new(1, seed);
             liar.fault = Some(fault);
             let mut link = Link::new(seed, 1, vec![liar, DhcpServer::new(2, seed)]);

@@ -374,3 +374,13 @@ fn a_tpm_is_told_before_the_machine_restarts_or_is_switched_off() {
         assert!(is_told(&mut desk), "{command}");
     }
 }
+
+#[test]
+fn a_pause_during_the_boot_does_not_disable_the_tpm() {
+    let mut desk = Desk::with_tpm();
+    desk.0.run_for(Duration::from_millis(3));
+    desk.0.pause(0, Duration::from_secs(600));
+    desk.0.run_for(Duration::from_secs(601));
+    let status = desk.ask("tpm status | json").text;
+    assert!(status.contains(r#""state":"attested""#), "{status}");
+}

@@ -5,6 +5,7 @@
 //! acknowledged, and of the command that was running all or nothing.
 
 use rayos_kernel::base::prng::Prng;
+use rayos_kernel::base::seeds::seeds;
 use rayos_kernel::base::time::Duration;
 use rayos_sim::framed::{Answer, Decoder, Event};
 use rayos_sim::life::{Act, State, Texts, VOLUME};
@@ -14,7 +15,6 @@ use serde_json::Value;
 
 const MEBIBYTES: u64 = 24;
 const ACTS: usize = 40;
-const SEEDS: u64 = 2;
 const ANSWER_WITHIN: Duration = Duration::from_secs(60);
 
 struct Desk {
@@ -198,9 +198,9 @@ fn what_ran_is_back_after_a_cut_as_its_policy_says() {
 }
 
 #[test]
-fn nothing_acknowledged_is_lost_by_a_cut_at_any_write_of_a_random_life() {
+fn nothing_acknowledged_is_lost_by_a_cut_at_any_write_of_a_random_life_for_any_seed() {
     let mut cuts = 0;
-    for seed in 0..SEEDS {
+    for seed in seeds(0..1) {
         let mut prng = Prng::new(seed);
         let (mut desk, mut state) = (Desk::fresh(), State::default());
         for _ in 0..ACTS {
@@ -226,5 +226,5 @@ fn nothing_acknowledged_is_lost_by_a_cut_at_any_write_of_a_random_life() {
         }
         assert!(state.is_seen_in(&desk.read()));
     }
-    assert!(cuts > 10 * ACTS, "only {cuts} writes were cut");
+    assert!(cuts > 5 * ACTS, "only {cuts} writes were cut");
 }

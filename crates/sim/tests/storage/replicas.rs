@@ -1,6 +1,7 @@
 //! A pool over two disks: each alone holds what was acknowledged while it was whole.
 
 use rayos_kernel::base::prng::Prng;
+use rayos_kernel::base::seeds::seeds;
 use rayos_kernel::base::time::Duration;
 use rayos_sim::{DiskFaults, DiskSettings, Settings, SimDisk, World};
 use std::collections::BTreeMap;
@@ -121,8 +122,8 @@ fn live(
 }
 
 #[test]
-fn each_disk_alone_holds_what_was_acknowledged_while_both_were_whole() {
-    for seed in 1..=12 {
+fn each_disk_alone_holds_what_was_acknowledged_while_both_were_whole_for_any_seed() {
+    for seed in seeds(1..13) {
         let (mut desk, mut prng) = (Desk::new(seed), Prng::new(seed));
         let mut truth = BTreeMap::from([("first".to_string(), "of one disk".to_string())]);
         let acts = 2 + prng.below(12);
@@ -224,8 +225,8 @@ fn a_disk_that_is_unplugged_and_plugged_again_is_filled() {
 }
 
 #[test]
-fn a_disk_that_dies_costs_nothing_that_was_acknowledged() {
-    for seed in 1..=8 {
+fn a_disk_that_dies_costs_nothing_that_was_acknowledged_for_any_seed() {
+    for seed in seeds(1..9) {
         let (mut desk, mut prng) = (Desk::new(seed + 40), Prng::new(seed));
         let mut truth = BTreeMap::new();
         live(&mut desk, &mut prng, &mut truth, 4);

@@ -6,36 +6,9 @@ use rayos_kernel::base::prng::Prng;
 use rayos_kernel::base::time::Instant;
 use rayos_kernel::base::wall_clock::WallClock;
 use rayos_kernel::workloads::containers::program::{Program, Turn};
-use rayos_kernel::workloads::wasi::{Content, Forest, NodeId, Start, World};
+use rayos_kernel::workloads::wasi::{Start, World};
 use rayos_sim::programs;
-use std::collections::BTreeMap;
-use std::fs;
-use std::path::Path;
-
-const MEMORY_BYTES: usize = 64 << 20;
-const SLICES_MAX: usize = 10_000;
-
-#[test]
-fn the_public_suite_passes() {
-    let Ok(folder) = std::env::var("RAYOS_WASI_SUITE") else {
-        println!("skipped: RAYOS_WASI_SUITE names no folder with the tests");
-        return;
-    };
-    let mut tests = Vec::new();
-    find(Path::new(&folder), &mut tests);
-    tests.retain(|test| test.iter().any(|part| part == "wasm32-wasip1"));
-    assert!(!tests.is_empty(), "no .wasm files below {folder}");
-    tests.sort();
-    let mut failed = 0;
-    for test in &tests {
-        if let Err(reason) = run(test) {
-            failed += 1;
-            println!("failed: {}: {reason}", test.display());
-        }
-    }
-    println!("{} passed, {failed} failed", tests.len() - failed);
-    assert_eq!(failed, 0, "of {} tests", tests.len());
-}
+use std::cell::Cell;
 
 /// Whatever is in a file, it is refused, or its program ends or goes on, and nothing else happens.
 #[test]
@@ -83,8 +56,12 @@ pub fn world(
     ports: usize,
     file_bytes: usize,
 ) -> World {
-    let begun = std::time::Instant::now();
-    let clock = move || Instant::from_nanos(begun.elapsed().as_nanos() as u64 + 1_000_000);
+    // Each reading advances the clock by a millisecond.
+    let nanos = Cell::new(0);
+    let clock = move || {
+        nanos.set(nanos.get() + 1_000_000);
+        Instant::from_nanos(nanos.get())
+    };
     World::new(Start {
         arguments,
         environment,
@@ -97,87 +74,122 @@ pub fn world(
     })
 }
 
-fn find(folder: &Path, tests: &mut Vec<std::path::PathBuf>) {
-    for entry in fs::read_dir(folder).expect("the folder can be read") {
-        let path = entry.expect("the folder can be read").path();
-        if path.is_dir() {
-            find(&path, tests);
-        } else if path
-            .extension()
-            .is_some_and(|extension| extension == "wasm")
-        {
-            tests.push(path);
-        }
-    }
-}
+mod interop {
+    use super::*;
+    use rayos_kernel::workloads::wasi::{Content, Forest, NodeId};
+    use std::collections::BTreeMap;
+    use std::fs;
+    use std::path::Path;
 
-fn run(test: &Path) -> Result<(), String> {
-    let wanted: serde_json::Value = match fs::read_to_string(test.with_extension("json")) {
-        Ok(text) => serde_json::from_str(&text).expect("the test's settings are JSON"),
-        Err(_) => serde_json::Value::Null,
-    };
-    let texts = |value: &serde_json::Value| -> Vec<String> {
-        let texts = value.as_array().into_iter().flatten();
-        texts
-            .filter_map(|text| Some(text.as_str()?.to_owned()))
-            .collect()
-    };
-    let mut arguments = vec![
-        test.file_name()
-            .expect("it is a file")
-            .to_string_lossy()
-            .into_owned(),
-    ];
-    arguments.extend(texts(&wanted["args"]));
-    let environment = wanted["env"].as_object().into_iter().flatten();
-    let environment = environment
-        .map(|(name, value)| format!("{name}={}", value.as_str().unwrap_or_default()))
-        .collect();
-    let file_bytes = if wanted["root"].is_null() { 0 } else { 1 << 20 };
-    let mut world = world(arguments, environment, 0, file_bytes);
-    if let Some(root) = wanted["root"].as_str() {
-        copy(&test.with_file_name(root), &mut world.files, NodeId::ROOT);
-    }
-    let program = Program::new(&fs::read(test).expect("the test can be read"));
-    let mut instance = program
-        .and_then(|program| program.start(world, MEMORY_BYTES))
-        .map_err(|error| error.to_string())?;
-    let mut output = Vec::new();
-    for _ in 0..SLICES_MAX {
-        let turn = instance.run();
-        let printed = &mut instance.world_mut().output;
-        while !printed.is_empty() {
-            output.extend_from_slice(printed.oldest());
-            printed.skip(printed.oldest().len());
-        }
-        match turn {
-            Turn::Spent | Turn::Waits(_) => {}
-            Turn::Exited(code) if u64::from(code) == wanted["exit_code"].as_u64().unwrap_or(0) => {
-                let expected = wanted["stdout"].as_str().unwrap_or_default();
-                return match String::from_utf8_lossy(&output) {
-                    text if text == expected || expected.is_empty() => Ok(()),
-                    text => Err(format!("printed {text:?}")),
-                };
-            }
-            other => return Err(format!("{other:?}: {}", String::from_utf8_lossy(&output))),
-        }
-    }
-    Err("it does not end".to_owned())
-}
+    const MEMORY_BYTES: usize = 64 << 20;
+    const SLICES_MAX: usize = 10_000;
 
-fn copy(from: &Path, files: &mut Forest, into: NodeId) {
-    for entry in fs::read_dir(from).expect("the test's files can be read") {
-        let path = entry.expect("the test's files can be read").path();
-        let name = path.file_name().expect("it has a name").to_string_lossy();
-        let content = match path.is_dir() {
-            true => Content::Directory(BTreeMap::new()),
-            false => Content::File(fs::read(&path).expect("the test's files can be read")),
+    #[test]
+    fn the_public_suite_passes() {
+        let Ok(folder) = std::env::var("RAYOS_WASI_SUITE") else {
+            println!("skipped: RAYOS_WASI_SUITE names no folder with the tests");
+            return;
         };
-        let made = files
-            .create(into, &name, content, 0)
-            .expect("there is room");
-        if path.is_dir() {
-            copy(&path, files, made);
+        let mut tests = Vec::new();
+        find(Path::new(&folder), &mut tests);
+        tests.retain(|test| test.iter().any(|part| part == "wasm32-wasip1"));
+        assert!(!tests.is_empty(), "no .wasm files below {folder}");
+        tests.sort();
+        let mut failed = 0;
+        for test in &tests {
+            if let Err(reason) = run(test) {
+                failed += 1;
+                println!("failed: {}: {reason}", test.display());
+            }
+        }
+        println!("{} passed, {failed} failed", tests.len() - failed);
+        assert_eq!(failed, 0, "of {} tests", tests.len());
+    }
+
+    fn find(folder: &Path, tests: &mut Vec<std::path::PathBuf>) {
+        for entry in fs::read_dir(folder).expect("the folder can be read") {
+            let path = entry.expect("the folder can be read").path();
+            if path.is_dir() {
+                find(&path, tests);
+            } else if path
+                .extension()
+                .is_some_and(|extension| extension == "wasm")
+            {
+                tests.push(path);
+            }
+        }
+    }
+
+    fn run(test: &Path) -> Result<(), String> {
+        let wanted: serde_json::Value = match fs::read_to_string(test.with_extension("json")) {
+            Ok(text) => serde_json::from_str(&text).expect("the test's settings are JSON"),
+            Err(_) => serde_json::Value::Null,
+        };
+        let texts = |value: &serde_json::Value| -> Vec<String> {
+            let texts = value.as_array().into_iter().flatten();
+            texts
+                .filter_map(|text| Some(text.as_str()?.to_owned()))
+                .collect()
+        };
+        let mut arguments = vec![
+            test.file_name()
+                .expect("it is a file")
+                .to_string_lossy()
+                .into_owned(),
+        ];
+        arguments.extend(texts(&wanted["args"]));
+        let environment = wanted["env"].as_object().into_iter().flatten();
+        let environment = environment
+            .map(|(name, value)| format!("{name}={}", value.as_str().unwrap_or_default()))
+            .collect();
+        let file_bytes = if wanted["root"].is_null() { 0 } else { 1 << 20 };
+        let mut world = world(arguments, environment, 0, file_bytes);
+        if let Some(root) = wanted["root"].as_str() {
+            copy(&test.with_file_name(root), &mut world.files, NodeId::ROOT);
+        }
+        let program = Program::new(&fs::read(test).expect("the test can be read"));
+        let mut instance = program
+            .and_then(|program| program.start(world, MEMORY_BYTES))
+            .map_err(|error| error.to_string())?;
+        let mut output = Vec::new();
+        for _ in 0..SLICES_MAX {
+            let turn = instance.run();
+            let printed = &mut instance.world_mut().output;
+            while !printed.is_empty() {
+                output.extend_from_slice(printed.oldest());
+                printed.skip(printed.oldest().len());
+            }
+            match turn {
+                Turn::Spent | Turn::Waits(_) => {}
+                Turn::Exited(code)
+                    if u64::from(code) == wanted["exit_code"].as_u64().unwrap_or(0) =>
+                {
+                    let expected = wanted["stdout"].as_str().unwrap_or_default();
+                    return match String::from_utf8_lossy(&output) {
+                        text if text == expected || expected.is_empty() => Ok(()),
+                        text => Err(format!("printed {text:?}")),
+                    };
+                }
+                other => return Err(format!("{other:?}: {}", String::from_utf8_lossy(&output))),
+            }
+        }
+        Err("it does not end".to_owned())
+    }
+
+    fn copy(from: &Path, files: &mut Forest, into: NodeId) {
+        for entry in fs::read_dir(from).expect("the test's files can be read") {
+            let path = entry.expect("the test's files can be read").path();
+            let name = path.file_name().expect("it has a name").to_string_lossy();
+            let content = match path.is_dir() {
+                true => Content::Directory(BTreeMap::new()),
+                false => Content::File(fs::read(&path).expect("the test's files can be read")),
+            };
+            let made = files
+                .create(into, &name, content, 0)
+                .expect("there is room");
+            if path.is_dir() {
+                copy(&path, files, made);
+            }
         }
     }
 }

@@ -1,4 +1,4 @@
-//! A client that sends what a test tells it to. Real clients are in `tests/tests/api/ssh.rs` of the source tree.
+//! A client that sends what a test tells it to. Real clients are in `tests/tests/api/interop/ssh.rs` of the source tree.
 
 use crate::cipher::{Algorithm, Direction};
 use crate::exchange::{self, CIPHERS, Hash};

@@ -12,6 +12,7 @@ use super::record::Record;
 use super::slot::Slot;
 use super::statement::{Kind, Signer};
 use super::{Batch, View};
+use crate::base::pause::Pause;
 use crate::base::time::{Duration, Instant};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -50,6 +51,18 @@ impl Candidate {
 impl Bft {
     /// When this member wants another leader, if nothing happens.
     pub(super) fn change_at(&self) -> Option<Instant> {
+        self.timer_start().map(|since| since + self.patience())
+    }
+
+    /// Takes a pause of this node out of the view change timer.
+    pub fn on_pause(&mut self, pause: Pause) {
+        if let Some(since) = self.timer_start() {
+            self.timer_start_min = since;
+            pause.exclude(&mut self.timer_start_min);
+        }
+    }
+
+    fn timer_start(&self) -> Option<Instant> {
         let since = match self.stage {
             Stage::Agreeing => {
                 // Also one that was executed here: without a new view, it may never get its certificate.
@@ -60,7 +73,7 @@ impl Bft {
             }
             Stage::Changing { quorum_since } => quorum_since,
         };
-        since.map(|since| since + self.patience())
+        since.map(|since| since.max(self.timer_start_min))
     }
 
     fn patience(&self) -> Duration {

@@ -60,6 +60,8 @@ pub struct Bft {
     pub(super) handover_records: BTreeMap<EraNumber, Lsn>,
     pub(super) credits: Vec<Credit>,
     pub(super) ask_at: Instant,
+    /// The view change timer counts from no earlier than this; pauses of the node move it.
+    pub(super) timer_start_min: Instant,
     pub(super) asked: u8,
     /// How far each member was when it last asked.
     pub(super) told: Vec<(Sequence, View, bool)>,
@@ -109,6 +111,7 @@ impl Bft {
             view_record: None,
             credits: (0..members).map(|_| Credit::default()).collect(),
             ask_at: now,
+            timer_start_min: Instant::ZERO,
             asked: me.0,
             told: alloc::vec![(0, 0, false); members],
             trouble: None,

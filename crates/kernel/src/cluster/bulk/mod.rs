@@ -11,6 +11,7 @@ mod tests;
 
 use super::transport::{CLUSTER_PEER_MESSAGES_MAX, Channel, Transport};
 use crate::base::metric::Usage;
+use crate::base::pause::Pause;
 use crate::base::time::Instant;
 use alloc::vec::Vec;
 use core::fmt;
@@ -140,6 +141,10 @@ impl Bulk {
             self.on_message(now, node, message);
         }
         self.step(now);
+    }
+
+    pub(super) fn on_pause(&mut self, pause: Pause) {
+        self.streams.iter_mut().for_each(|it| it.on_pause(pause));
     }
 
     fn step(&mut self, now: Instant) {

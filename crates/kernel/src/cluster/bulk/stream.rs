@@ -3,6 +3,7 @@
 //! Invariant: `Open` is sent once and arrives at most once, so no stream is accepted twice.
 
 use super::{BULK_WINDOW_BYTES, BulkError, BulkId, Post};
+use crate::base::pause::Pause;
 use crate::base::time::{Duration, Instant};
 use crate::cluster::transport::PIECE_BYTES;
 use alloc::collections::{BTreeMap, VecDeque};
@@ -216,6 +217,10 @@ impl Stream {
         self.incoming
             .extend(bytes.get(known as usize..).unwrap_or_default());
         true
+    }
+
+    pub fn on_pause(&mut self, pause: Pause) {
+        pause.exclude(&mut self.heard_at);
     }
 
     pub fn step(&mut self, now: Instant) {

@@ -43,6 +43,7 @@ use super::store::state::State;
 use super::store::state::value::{Hash, Stored};
 use super::transport::CLUSTER_GUESTS_MAX;
 use crate::base::fixed;
+use crate::base::pause::PauseCursor;
 use crate::base::prng::Prng;
 use crate::base::span::Context;
 use crate::base::time::Instant;
@@ -86,6 +87,7 @@ pub struct Database {
     /// When this node's address is looked up again.
     address_due: Instant,
     is_leaving: bool,
+    pause_cursor: PauseCursor,
     prng: Prng,
 }
 

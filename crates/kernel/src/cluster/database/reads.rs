@@ -4,6 +4,7 @@
 //! as the leader says. Others wait for the next round.
 
 use super::writes::{Lead, PATIENCE, RESEND};
+use crate::base::pause::Pause;
 use crate::base::time::Instant;
 use crate::cluster::raft::{Index, ReadState, ReadTicket};
 use crate::cluster::store::clients::ClientId;
@@ -106,6 +107,12 @@ impl Reads {
         };
         let round = self.round.take_if(|_| is_ready);
         round.map_or_else(Vec::new, |round| round.clients)
+    }
+
+    pub fn on_pause(&mut self, pause: Pause) {
+        if let Some(round) = &mut self.round {
+            pause.exclude(&mut round.since);
+        }
     }
 
     /// Those who have waited too long.

@@ -19,6 +19,7 @@ use super::writes::{Lead, NOBODY, Writes};
 use crate::base::disk::SECTOR_BYTES;
 use crate::base::measurement::Value::{Count, Level};
 use crate::base::measurement::{Visit, hand_out};
+use crate::base::pause::Pause;
 use crate::base::prng::Prng;
 use crate::base::span::Spans;
 use crate::base::time::{Duration, Instant};
@@ -212,6 +213,16 @@ impl Running {
         if let Some(needed) = needed {
             // An error shows in the log's own state.
             let _ = log.checkpoint(needed);
+        }
+    }
+
+    /// Takes a pause of this node out of the timeouts of elections and requests.
+    pub fn on_pause(&mut self, pause: Pause) {
+        self.replica.raft.on_pause(pause);
+        self.writes.on_pause(pause);
+        self.reads.on_pause(pause);
+        if let Some(shards) = &mut self.sharding.shards {
+            shards.on_pause(pause);
         }
     }
 

@@ -10,6 +10,7 @@ use crate::base::fixed;
 use crate::base::log::Level;
 use crate::base::measurement::{Value, Visit, hand_out};
 use crate::base::metric::Usage;
+use crate::base::pause::PauseCursor;
 use crate::base::prng::Prng;
 use crate::base::time::{Duration, Instant};
 use crate::cluster::Cluster;
@@ -80,6 +81,7 @@ impl Database {
             is_listening: false,
             address_due: Instant::ZERO,
             is_leaving: false,
+            pause_cursor: PauseCursor::default(),
             prng: Prng::new(seed),
         }
     }
@@ -211,6 +213,11 @@ impl Subsystem for Database {
         let now = around.now();
         let clock = around.clock.at(now);
         self.facts.now = now;
+        if let Some(pause) = around.pauses.take(now, &mut self.pause_cursor)
+            && let Stage::Running(running) = &mut self.stage
+        {
+            running.on_pause(pause);
+        }
         self.maybe_take_memory(around);
         // Before the clock is set, the time since the boot has to do.
         self.facts.now_ms = clock.map_or(now.as_nanos(), |time| time.as_nanos()) / 1_000_000;

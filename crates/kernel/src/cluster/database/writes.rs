@@ -6,6 +6,7 @@
 use super::DATABASE_WRITE_BYTES_MAX;
 use super::message::Label;
 use crate::base::metric::Usage;
+use crate::base::pause::Pause;
 use crate::base::span::Context;
 use crate::base::time::{Duration, Instant};
 use crate::cluster::raft::{Member, NodeId, Term};
@@ -150,6 +151,12 @@ impl Writes {
         let write = self.waiting.remove(&number)?;
         self.bytes -= write.entry.len();
         Some(write)
+    }
+
+    pub fn on_pause(&mut self, pause: Pause) {
+        for write in self.waiting.values_mut() {
+            pause.exclude(&mut write.since);
+        }
     }
 
     /// Somebody who has waited too long, and what can be said to it.

@@ -19,6 +19,7 @@ mod turn;
 pub use document::Document;
 pub use turn::ENTRY;
 
+use crate::base::pause::PauseCursor;
 use crate::cluster::raft::Unreadable;
 use crate::security::measured::request::Request;
 use crate::storage::log::Lsn;
@@ -40,6 +41,7 @@ pub struct Notary {
     heads: Heads,
     /// A command wants its turn.
     is_woken: bool,
+    pause_cursor: PauseCursor,
 }
 
 enum Stage {

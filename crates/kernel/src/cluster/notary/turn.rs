@@ -8,6 +8,7 @@ use super::sealing::{self, Secret};
 use super::{Notary, Stage};
 use crate::base::log::Level;
 use crate::base::measurement::{Value, Visit, hand_out};
+use crate::base::pause::PauseCursor;
 use crate::base::time::Instant;
 use crate::cluster::Cluster;
 use crate::cluster::bft::{self, BFT_BATCH_BYTES, Member, Members, Recovery};
@@ -73,6 +74,7 @@ impl Notary {
             read_through: Lsn(0),
             heads: Heads::new(boot),
             is_woken: false,
+            pause_cursor: PauseCursor::default(),
         }
     }
 
@@ -269,6 +271,11 @@ fn converse(now: Instant, founding: &mut Founding, cluster: &mut Cluster) {
 impl Subsystem for Notary {
     fn step(&mut self, around: &mut Around) {
         let now = around.now();
+        if let Some(pause) = around.pauses.take(now, &mut self.pause_cursor)
+            && let Stage::Running(running) = &mut self.stage
+        {
+            running.party.bft.on_pause(pause);
+        }
         self.is_woken = false;
         around.with(|storage: &mut Storage, around| {
             let mut log = storage.step_log(&LOG, now, &mut |lsn, record| self.learn(lsn, record));

@@ -11,6 +11,7 @@ use super::view::Reason;
 use super::{
     Index, Member, Position, RAFT_ENTRIES_MAX, RAFT_ENTRY_BYTES_MAX, Refusal, Term, quorum,
 };
+use crate::base::pause::Pause;
 use crate::base::time::Instant;
 use alloc::boxed::Box;
 use alloc::sync::Arc;
@@ -40,6 +41,15 @@ impl Leader {
     pub fn next_deadline(&self) -> Instant {
         let handover = self.handover.as_ref().map(|handover| handover.ends);
         self.next_beat.min(handover.unwrap_or(self.next_beat))
+    }
+
+    /// `heard` is the newest heartbeat that a majority has answered.
+    pub fn on_pause(&mut self, pause: Pause, heard: Instant) {
+        self.supported = self.supported.max(heard);
+        pause.exclude(&mut self.supported);
+        if let Some(handover) = &mut self.handover {
+            pause.postpone(&mut handover.ends);
+        }
     }
 
     pub fn peer(&self, member: Member) -> Option<&Peer> {

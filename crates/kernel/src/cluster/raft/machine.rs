@@ -14,6 +14,7 @@ use super::window::Window;
 use super::wire::Unreadable;
 use super::{Content, Index, Member, NodeId, Position, RAFT_REPLIES_MAX, Snapshot, Term};
 use crate::base::fixed::Queue;
+use crate::base::pause::Pause;
 use crate::base::prng::Prng;
 use crate::base::time::Instant;
 use crate::storage::log::Durable;
@@ -175,6 +176,17 @@ impl Raft {
         }
         if now >= self.patient_until {
             self.on_silence(now);
+        }
+    }
+
+    /// Takes a pause of this node out of the election timeout and the quorum check. The lease
+    /// for reads is not extended: it counts from the stamps of the heartbeats.
+    pub fn on_pause(&mut self, pause: Pause) {
+        pause.postpone(&mut self.patient_until);
+        pause.postpone(&mut self.loyal_until);
+        let heard = Instant::from_nanos(self.heard_by_majority());
+        if let Role::Leader(leader) = &mut self.role {
+            leader.on_pause(pause, heard);
         }
     }
 

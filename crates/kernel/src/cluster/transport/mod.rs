@@ -39,6 +39,7 @@ pub use view::{PeerState, PeerView};
 use crate::base::entropy_pool::EntropyPool;
 use crate::base::fixed::{Queue, Table, Vec};
 use crate::base::metric::Usage;
+use crate::base::pause::Pause;
 use crate::base::prng::Prng;
 use crate::base::time::{Duration, Instant};
 use crate::base::token_bucket::TokenBucket;
@@ -285,6 +286,13 @@ impl Transport {
             Body::Join { token, question } => self.on_join(now, from, repr.from, (token, question)),
             // For a machine that is no node yet.
             Body::Admit(_) => self.counters.late += 1,
+        }
+    }
+
+    /// A peer is not gone because this node was paused.
+    pub fn on_pause(&mut self, pause: Pause) {
+        for peer in self.peers.iter_mut() {
+            pause.exclude(&mut peer.heard);
         }
     }
 

@@ -199,6 +199,7 @@ impl Card {
             return Ok(false);
         };
         session.error.map_or(Ok(()), Err)?;
+        let now = now - session.host.paused.get();
         let is_busy = session.sent_to < session.frames_published && session.host.is_link_up.get();
         if !is_busy || session.progress.0 != session.sent_to {
             session.progress = (session.sent_to, now);

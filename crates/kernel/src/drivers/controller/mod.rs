@@ -58,7 +58,10 @@ pub struct Host {
     /// In the order of `ControllerKind::bars`.
     pub bars: Vec<SharedRegisters>,
     pub virtio: Option<PciTransport>,
+    /// The driver's clock: the time since boot minus `paused`.
     pub now: Cell<Instant>,
+    /// The total length of the machine's pauses.
+    pub paused: Cell<Duration>,
     /// When the driver is polled again without an interrupt.
     pub due: Rc<Cell<Instant>>,
     /// May the device have raised an interrupt since the last poll?

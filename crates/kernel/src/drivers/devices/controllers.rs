@@ -49,9 +49,10 @@ fn task(kind: &'static ControllerKind, host: Rc<Host>) -> Option<Task<'static>> 
 
 impl Controller {
     pub fn next_deadline(&self, now: Instant) -> Instant {
+        let due = self.host.due.get() + self.host.paused.get();
         match self.interrupt {
-            Interrupt::Polled => self.host.due.get().clamp(now, now + POLL_INTERVAL),
-            _ => self.host.due.get().max(now),
+            Interrupt::Polled => due.clamp(now, now + POLL_INTERVAL),
+            _ => due.max(now),
         }
     }
 }
@@ -224,11 +225,12 @@ impl Devices {
     /// Polls a driver, if there is a reason to.
     fn run(&mut self, index: usize, now: Instant, is_interrupted: bool) -> Result {
         let controller = &mut self.controllers[index];
-        if !is_interrupted && now < controller.host.due.get() {
+        let driver_now = now - controller.host.paused.get();
+        if !is_interrupted && driver_now < controller.host.due.get() {
             return Ok(());
         }
         let (host, entry) = (controller.host.clone(), controller.entry);
-        host.now.set(now);
+        host.now.set(driver_now);
         host.due.set(Instant::FAR_FUTURE);
         host.is_interrupted.set(is_interrupted);
         let mut result = Ok(());

@@ -6,6 +6,7 @@ use crate::base::display::Display;
 use crate::base::entropy::EntropySource;
 use crate::base::input::InputDevice;
 use crate::base::network_port::NetworkPort;
+use crate::base::pause::Pause;
 use crate::base::time::Instant;
 use crate::drivers::virtio::protocol_error::ProtocolError;
 use crate::drivers::virtio::queue::QueueView;
@@ -38,6 +39,9 @@ pub trait Driver: Send {
     fn rest(&mut self) -> Result<bool, ProtocolError> {
         Ok(false)
     }
+
+    /// Takes a pause of the machine out of the driver's timeouts.
+    fn on_pause(&mut self, _pause: Pause) {}
 
     /// When to poll next if there is no event.
     fn next_deadline(&self) -> Option<Instant> {

@@ -23,6 +23,7 @@ use crate::base::log::Level;
 use crate::base::metric::Usage;
 use crate::base::mmio_place::MmioPlace;
 use crate::base::network_port::NetworkPort;
+use crate::base::pause::Pause;
 use crate::base::time::{Duration, Instant};
 use crate::drivers::controller::card::Card;
 use crate::drivers::controller::disk::Requests;
@@ -181,6 +182,24 @@ impl Devices {
     fn may_end_start(&self, now: Instant) -> bool {
         let are_settled = || self.controllers.iter().all(|it| it.host.is_settled());
         matches!(self.start, Start::Settling { until } if now >= until || are_settled())
+    }
+
+    /// Takes a pause of the machine out of the timeouts of all devices.
+    pub fn on_pause(&mut self, pause: Pause) {
+        if let Start::Settling { until } = &mut self.start {
+            pause.postpone(until);
+        }
+        for entry in self.entries.iter_mut() {
+            if let State::Resetting { until } = &mut entry.state {
+                pause.postpone(until);
+            }
+        }
+        for known in self.drivers.iter_mut() {
+            known.driver.on_pause(pause);
+        }
+        for controller in self.controllers.iter() {
+            controller.host.paused.update(|it| it.plus(pause.length));
+        }
     }
 
     /// Handles interrupts, deadlines and changes of all devices.

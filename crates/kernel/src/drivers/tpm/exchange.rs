@@ -1,5 +1,6 @@
 //! The common part of both transports: message buffer, timeouts, result.
 
+use crate::base::pause::Pause;
 use crate::base::time::{Duration, Instant};
 use crate::base::tpm::{TpmFacts, TpmFault};
 use crate::drivers::tpm::codec::packet::HEADER_BYTES;
@@ -89,6 +90,10 @@ impl Exchange {
         }
         self.next_look = next_look(now, self.since).min(self.until);
         Ok(Flow::Wait)
+    }
+
+    pub fn on_pause(&mut self, pause: Pause) {
+        pause.postpone(&mut self.until);
     }
 
     pub fn is_due(&self, now: Instant) -> bool {

@@ -2,6 +2,7 @@
 
 use super::exchange::{Exchange, Flow, STEPS_A_POLL};
 use super::timing::TIMEOUT_A;
+use crate::base::pause::Pause;
 use crate::base::time::Instant;
 use crate::base::tpm::{TpmFacts, TpmFault, TpmPort};
 
@@ -47,6 +48,10 @@ impl<T: Transport> TpmPort for T {
             return Some(self.exchange_mut().end(result, answer));
         }
         None
+    }
+
+    fn on_pause(&mut self, pause: Pause) {
+        self.exchange_mut().on_pause(pause);
     }
 
     fn next_deadline(&self, _: Instant) -> Option<Instant> {

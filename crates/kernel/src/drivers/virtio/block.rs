@@ -13,6 +13,7 @@ use crate::base::disk::{
     Disk, DiskDone, DiskError, DiskFacts, DiskOperation, DiskRequest, DiskView, SECTOR_BYTES,
 };
 use crate::base::fixed;
+use crate::base::pause::Pause;
 use crate::base::time::{Duration, Instant};
 use crate::drivers::devices::driver::{Driver, Event};
 use crate::limits::{BLOCK_REQUESTS_MAX, DISKS_MAX, IO_PIECES_MAX, VIRTIO_QUEUE_ENTRIES_MAX};
@@ -321,6 +322,13 @@ impl Driver for BlockDriver {
                 value: now.since(since).as_millis() / 1000,
             }),
             _ => Ok(()),
+        }
+    }
+
+    fn on_pause(&mut self, pause: Pause) {
+        pause.exclude(&mut self.now);
+        for slot in self.slots.iter_mut() {
+            pause.exclude(&mut slot.since);
         }
     }
 

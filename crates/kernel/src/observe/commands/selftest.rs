@@ -50,7 +50,7 @@ const JOB_SECONDS_DEFAULT: u64 = 10;
 /// About what hashing `JOB_ROUNDS` digests takes.
 const JOB_COST: Duration = Duration::from_millis(50);
 const JOB: Order = Order::usual(JOB_COST);
-const PATIENCE_SECONDS: u64 = 5;
+const PATIENCE_SECONDS: u64 = 60;
 const JOB_ROUNDS: usize = 50_000;
 
 /// How far the test that was started last has come.

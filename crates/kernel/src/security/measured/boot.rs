@@ -19,6 +19,7 @@ use crate::base::digest::{Digest, Hex};
 use crate::base::fixed::{Queue, Text, Vec};
 use crate::base::hash::Algorithm;
 use crate::base::metric::Usage;
+use crate::base::pause::Pause;
 use crate::base::time::{Duration, Instant};
 use crate::base::tpm::TpmPort;
 use crate::drivers::tpm::client::{Answer, Client, ClientState, ClientView, Job, JobId, TpmError};
@@ -157,6 +158,13 @@ impl MeasuredBoot {
             Stage::Measuring if self.waiting.is_empty() => self.become_settled(now),
             Stage::Measuring => {}
             Stage::Settled => self.maybe_measure_policy(now),
+        }
+    }
+
+    pub fn on_pause(&mut self, pause: Pause, port: Option<&mut dyn TpmPort>) {
+        self.give_up_at.iter_mut().for_each(|it| pause.postpone(it));
+        if let Some(port) = port {
+            self.client.on_pause(pause, port);
         }
     }
 

@@ -25,19 +25,20 @@ pub enum Bug {
 }
 
 impl Bug {
-    pub const ALL: [Self; 12] = [
-        Self::QuorumOfTwoThirds,
-        Self::RequestsAreNotChecked,
-        Self::PreparesAreNotChecked,
-        Self::SendersAreBelieved,
-        Self::StatesAreNotChecked,
-        Self::ViewChangesAreNotChecked,
-        Self::VotesAreNotStored,
-        Self::PreparedIsNotStored,
-        Self::ViewsAreNotStored,
-        Self::FlushesAreIgnored,
-        Self::VotesCountTwice,
-        Self::ReadsAskNobody,
+    /// Each with a seed that is known to find it.
+    pub const ALL: [(Self, u64); 12] = [
+        (Self::QuorumOfTwoThirds, 0),
+        (Self::RequestsAreNotChecked, 0),
+        (Self::PreparesAreNotChecked, 9),
+        (Self::SendersAreBelieved, 0),
+        (Self::StatesAreNotChecked, 0),
+        (Self::ViewChangesAreNotChecked, 1),
+        (Self::VotesAreNotStored, 1),
+        (Self::PreparedIsNotStored, 66),
+        (Self::ViewsAreNotStored, 64),
+        (Self::FlushesAreIgnored, 6),
+        (Self::VotesCountTwice, 0),
+        (Self::ReadsAskNobody, 2),
     ];
 
     /// Does a member look at signatures of that kind?
@@ -106,8 +107,8 @@ fn find(seed: u64, bug: Bug, is_planted: bool) -> Option<String> {
 
 #[test]
 fn planted_bugs_are_found() {
-    for bug in Bug::ALL {
-        let found = (0..400).find_map(|seed| Some((seed, find(seed, bug, true)?)));
+    for (bug, first) in Bug::ALL {
+        let found = (first..first + 400).find_map(|seed| Some((seed, find(seed, bug, true)?)));
         let (seed, why) = found.unwrap_or_else(|| panic!("{bug:?} is not found"));
         assert_eq!(find(seed, bug, false), None, "without {bug:?}");
         println!(

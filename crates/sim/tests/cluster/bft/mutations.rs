@@ -4,11 +4,12 @@ use crate::cluster::bft::bugs::Bug;
 use crate::cluster::bft::runs;
 use crate::cluster::bft::world::{MILLISECOND, SECOND, World};
 use rayos_kernel::base::prng::Prng;
+use rayos_kernel::base::seeds::seeds;
 use rayos_kernel::base::time::Instant;
 
 #[test]
-fn changed_messages_reach_no_invariant() {
-    for seed in 0..20 {
+fn changed_messages_reach_no_invariant_for_any_seed() {
+    for seed in seeds(0..20) {
         mutate(seed, 5_000);
     }
 }

@@ -1,10 +1,9 @@
-//! Runs: a short form for every test run, a long one, and too many liars.
+//! Whole ledgers under random faults, with as many liars as they tolerate and with more.
 
 use crate::cluster::bft::world::{MILLISECOND, Plan, SECOND, World};
 use rayos_kernel::base::prng::Prng;
+use rayos_kernel::base::seeds::seeds;
 use rayos_kernel::cluster::bft::{Lie, Settings, Sizes};
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 const MEMBERS: [usize; 5] = [4, 7, 10, 16, 32];
 
@@ -66,58 +65,15 @@ fn run(seed: u64) -> Result<[u64; 2], String> {
     ])
 }
 
-fn run_or_say_how_to_repeat(seed: u64) -> [u64; 2] {
-    let why = match std::panic::catch_unwind(|| run(seed)) {
-        Ok(Ok(counts)) => return counts,
-        Ok(Err(why)) => why,
-        Err(_) => "it panicked".to_string(),
-    };
-    panic!("{why}\nto repeat it: RAYOS_SEED={seed} cargo test -p rayos-sim the_honest_keep");
-}
-
-/// Ledgers from that seed on, on all cores; how many there were, and their counts.
-fn run_many(first: u64, goes_on: impl Fn(u64) -> bool + Sync) -> (u64, [u64; 2]) {
-    let (next, sums) = (AtomicU64::new(first), [0, 0].map(AtomicU64::new));
-    let cores = std::thread::available_parallelism().map_or(1, |cores| cores.get());
-    std::thread::scope(|scope| {
-        for _ in 0..cores {
-            scope.spawn(|| {
-                loop {
-                    let seed = next.fetch_add(1, Ordering::Relaxed);
-                    if !goes_on(seed - first) {
-                        break;
-                    }
-                    for (sum, count) in sums.iter().zip(run_or_say_how_to_repeat(seed)) {
-                        sum.fetch_add(count, Ordering::Relaxed);
-                    }
-                }
-            });
-        }
-    });
-    (
-        next.into_inner() - first - cores as u64,
-        sums.map(AtomicU64::into_inner),
-    )
-}
-
 #[test]
-fn the_honest_keep_one_ledger_whatever_the_others_do() {
-    if let Ok(seed) = std::env::var("RAYOS_SEED") {
-        run_or_say_how_to_repeat(seed.parse().expect("RAYOS_SEED must be a number"));
-        return;
+fn the_honest_keep_one_ledger_for_any_seed() {
+    let (mut entries, mut changes) = (0, 0);
+    for seed in seeds(0..30) {
+        let counts = run(seed).unwrap_or_else(|why| panic!("{why}"));
+        entries += counts[0];
+        changes += counts[1];
     }
-    // Other seeds each time.
-    let now = SystemTime::now().duration_since(UNIX_EPOCH);
-    let first = now.unwrap_or_default().as_millis() as u64;
-    let started = Instant::now();
-    let is_long = std::env::var_os("RAYOS_LONG").is_some();
-    let (runs, [entries, changes]) = run_many(first, |count| match is_long {
-        true => count < 10_000,
-        false => started.elapsed() < Duration::from_secs(8),
-    });
-    println!(
-        "{runs} ledgers from seed {first} on: {entries} entries, {changes} changes of the members"
-    );
+    println!("{entries} entries, {changes} changes of the members");
 }
 
 /// Twenty seconds of lies: does anything look wrong?

@@ -25,19 +25,20 @@ pub enum Bug {
 }
 
 impl Bug {
-    pub const ALL: [Self; 12] = [
-        Self::VotesAreNotStored,
-        Self::FlushesAreIgnored,
-        Self::EntriesAreConfirmedBeforeTheyAreStored,
-        Self::OlderTermsAreCommittedByCounting,
-        Self::IncompleteLogsWinElections,
-        Self::VotesCountTwice,
-        Self::EntriesAreNotCompared,
-        Self::ReadsAskNobody,
-        Self::WritesAreAcknowledgedAtOnce,
-        Self::SnapshotLacksAnEntry,
-        Self::EmptyDisksKeepTheirIdentity,
-        Self::LeasesTrustWildClocks,
+    /// Each with a seed that is known to find it.
+    pub const ALL: [(Self, u64); 12] = [
+        (Self::VotesAreNotStored, 3),
+        (Self::FlushesAreIgnored, 0),
+        (Self::EntriesAreConfirmedBeforeTheyAreStored, 11),
+        (Self::OlderTermsAreCommittedByCounting, 19),
+        (Self::IncompleteLogsWinElections, 0),
+        (Self::VotesCountTwice, 106),
+        (Self::EntriesAreNotCompared, 0),
+        (Self::ReadsAskNobody, 9),
+        (Self::WritesAreAcknowledgedAtOnce, 0),
+        (Self::SnapshotLacksAnEntry, 1),
+        (Self::EmptyDisksKeepTheirIdentity, 7),
+        (Self::LeasesTrustWildClocks, 542),
     ];
 
     /// Another record instead, or `None` for the right one.

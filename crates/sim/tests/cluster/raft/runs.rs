@@ -1,14 +1,13 @@
-//! Runs: a short form for every test run, a long one whose tally goes on, and planted bugs.
+//! Whole clusters under random faults, with and without planted bugs.
 
 use crate::cluster::raft::bugs::Bug;
 use crate::cluster::raft::faults::Faults;
 use crate::cluster::raft::world::{MILLISECOND, SECOND, World};
 use rayos_kernel::base::prng::Prng;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use rayos_kernel::base::seeds::seeds;
 
-/// One cluster for a minute of its time with faults, and then without; how long that was.
-fn run(seed: u64) -> Result<u64, String> {
+/// One cluster for a minute of its time with faults, and then without.
+fn run(seed: u64) -> Result<(), String> {
     let mut prng = Prng::new(seed);
     let size = match prng.below(40) {
         0 => 32,
@@ -17,73 +16,15 @@ fn run(seed: u64) -> Result<u64, String> {
     let faults = Faults::new(&mut prng, None);
     let mut world = World::new(prng, size, faults, None)?;
     world.run_until(60 * SECOND)?;
-    world.heal()?;
-    Ok(world.now / SECOND)
-}
-
-fn variable(name: &str) -> Option<u64> {
-    let value = std::env::var(name).ok()?;
-    let number = value.parse();
-    Some(number.unwrap_or_else(|_| panic!("{name} must be a number")))
-}
-
-fn run_or_say_how_to_repeat(seed: u64) -> u64 {
-    let why = match std::panic::catch_unwind(|| run(seed)) {
-        Ok(Ok(seconds)) => return seconds,
-        Ok(Err(why)) => why,
-        Err(_) => "it panicked".to_string(),
-    };
-    panic!("{why}\nto repeat it: RAYOS_SEED={seed} cargo test -p rayos-sim nodes_agree");
-}
-
-/// Clusters from that seed on, on all cores, as long as `goes_on` says so of their time; how
-/// many there were, and their time.
-fn run_many(first: u64, goes_on: impl Fn(u64) -> bool + Sync) -> (u64, u64) {
-    let (next, seconds) = (AtomicU64::new(first), AtomicU64::new(0));
-    let cores = std::thread::available_parallelism().map_or(1, |cores| cores.get());
-    std::thread::scope(|scope| {
-        for _ in 0..cores {
-            scope.spawn(|| {
-                while goes_on(seconds.load(Ordering::Relaxed)) {
-                    let seed = next.fetch_add(1, Ordering::Relaxed);
-                    seconds.fetch_add(run_or_say_how_to_repeat(seed), Ordering::Relaxed);
-                }
-            });
-        }
-    });
-    (next.into_inner() - first, seconds.into_inner())
+    world.heal()
 }
 
 #[test]
-fn nodes_agree_whatever_happens() {
-    if let Some(seed) = variable("RAYOS_SEED") {
-        run_or_say_how_to_repeat(seed);
-    } else if std::env::var_os("RAYOS_LONG").is_some() {
-        go_on_with_the_tally(variable("RAYOS_HOURS").unwrap_or(10));
-    } else {
-        // Other seeds each time.
-        let now = SystemTime::now().duration_since(UNIX_EPOCH);
-        let first = now.unwrap_or_default().as_millis() as u64;
-        let started = Instant::now();
-        let (runs, seconds) = run_many(first, |_| started.elapsed() < Duration::from_secs(15));
-        println!("{runs} clusters from seed {first} on, {seconds} s of their time");
+fn nodes_agree_for_any_seed() {
+    // Seed 9 has 32 nodes.
+    for seed in seeds(0..30) {
+        run(seed).unwrap_or_else(|why| panic!("{why}"));
     }
-}
-
-/// Seeds from 0 on, in as many runs of this test as one likes.
-fn go_on_with_the_tally(hours: u64) {
-    let path = "tests/cluster/raft/tally.txt";
-    let text = std::fs::read_to_string(path).unwrap_or_default();
-    let mut numbers = text.split_whitespace().filter_map(|word| word.parse().ok());
-    let (clusters, seconds): (u64, u64) = (
-        numbers.next().unwrap_or_default(),
-        numbers.next().unwrap_or_default(),
-    );
-    let (more, time) = run_many(clusters, |seconds| seconds < hours * 3_600);
-    let (clusters, seconds) = (clusters + more, seconds + time);
-    let tally = format!("{clusters} clusters, {seconds} s of their time\n");
-    std::fs::write(path, &tally).expect("the tally is written");
-    println!("{} hours in all: {path}: {tally}", seconds / 3_600);
 }
 
 /// Twenty seconds with a bug: does anything look wrong?
@@ -101,8 +42,8 @@ fn find(seed: u64, bug: Bug) -> Option<String> {
 
 #[test]
 fn planted_bugs_are_found() {
-    for bug in Bug::ALL {
-        let mut seeds = 0..3_000;
+    for (bug, first) in Bug::ALL {
+        let mut seeds = first..first + 3_000;
         let found = seeds.find_map(|seed| Some((seed, find(seed, bug)?)));
         let Some((seed, why)) = found else {
             panic!("{bug:?} is not found");

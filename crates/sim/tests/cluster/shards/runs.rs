@@ -3,6 +3,7 @@
 use super::bugs::Bug;
 use super::world::{Client, World, finish};
 use rayos_kernel::base::prng::Prng;
+use rayos_kernel::base::seeds::seeds;
 use rayos_kernel::base::time::Duration;
 use rayos_kernel::cluster::database::shards::ShardOrder;
 use rayos_sim::transactions::Workload;
@@ -169,21 +170,10 @@ pub fn run(seed: u64, bug: Option<Bug>, tally: &mut Tally) -> Result<(), String>
 }
 
 #[test]
-fn splits_merges_and_moves_under_load_and_faults_lose_nothing() {
-    let number = |name| {
-        std::env::var(name)
-            .ok()
-            .and_then(|it| it.parse::<u64>().ok())
-    };
-    let (first, mut tally) = (number("RAYOS_SEED").unwrap_or(0), Tally::default());
-    let runs = number("RAYOS_RUNS").unwrap_or(number("RAYOS_LONG").map_or(30, |_| 10_000));
-    for seed in first..first + runs {
-        let result =
-            std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| run(seed, None, &mut tally)));
-        assert!(
-            matches!(result, Ok(Ok(()))),
-            "{result:?}; repeat with RAYOS_SEED={seed} RAYOS_RUNS=1"
-        );
+fn splits_merges_and_moves_under_load_and_faults_lose_nothing_for_any_seed() {
+    let mut tally = Tally::default();
+    for seed in seeds(0..30) {
+        run(seed, None, &mut tally).unwrap_or_else(|why| panic!("{why}"));
     }
-    println!("{runs} runs: {tally:?}");
+    println!("{tally:?}");
 }

@@ -1,6 +1,7 @@
 //! The kernel's web server and its client, which speak to a program of the peer.
 
-use crate::net::tcp_peer::lab::{LOSSES, Lab, PEER, seeds};
+use crate::net::tcp_peer::lab::{LOSSES, Lab, PEER, SEEDS};
+use rayos_kernel::base::seeds::seeds;
 use smoltcp::socket::tcp::{RecvError, Socket};
 
 const PORT: u16 = 80;
@@ -34,10 +35,10 @@ fn get(lab: &mut Lab, path: &str) -> String {
 }
 
 #[test]
-fn a_page_is_whole_when_the_kernel_has_closed_its_half() {
+fn a_page_is_whole_when_the_kernel_has_closed_its_half_for_any_seed() {
     let whole = get(&mut Lab::new(0), "/reports.js");
     let (_, whole) = whole.split_once("\r\n\r\n").unwrap();
-    for seed in seeds() {
+    for seed in seeds(SEEDS) {
         let mut lab = Lab::new(seed);
         lab.spoil_wire(&LOSSES);
         let page = get(&mut lab, "/reports.js");
@@ -53,8 +54,8 @@ fn text(lines: usize) -> String {
 }
 
 #[test]
-fn the_kernel_fetches_what_the_peer_serves() {
-    for seed in seeds() {
+fn the_kernel_fetches_what_the_peer_serves_for_any_seed() {
+    for seed in seeds(SEEDS) {
         let mut lab = Lab::new(seed);
         let socket = lab.socket();
         let call = lab.peer.listen(socket, PORT);

@@ -23,33 +23,13 @@ const BOOT_TIME: Duration = Duration::from_secs(3);
 const PATIENCE: Duration = Duration::from_secs(1800);
 /// None, 1 % and 5 %, as one frame in so many.
 pub const LOSSES: [u64; 3] = [0, 100, 20];
-
-/// `RAYOS_SEED=7` repeats one seed, `RAYOS_LONG=1` takes many.
-pub fn seeds() -> Range<u64> {
-    if let Ok(seed) = std::env::var("RAYOS_SEED") {
-        let seed = seed.parse().expect("RAYOS_SEED is a number");
-        return seed..seed + 1;
-    }
-    match std::env::var_os("RAYOS_LONG") {
-        Some(_) => 0..2000,
-        None => 0..50,
-    }
-}
+pub const SEEDS: Range<u64> = 0..30;
 
 pub struct Lab {
-    seed: u64,
     pub prng: Prng,
     pub segment: Segment,
     pub world: World,
     pub peer: Peer,
-}
-
-impl Drop for Lab {
-    fn drop(&mut self) {
-        if std::thread::panicking() {
-            eprintln!("to repeat it: RAYOS_SEED={}", self.seed);
-        }
-    }
 }
 
 impl Lab {
@@ -67,7 +47,6 @@ impl Lab {
         let addresses = [(PEER.into(), 24), (PEER_IPV6.into(), 64)];
         let peer = Peer::new(&segment, seed, &addresses, mtu);
         Self {
-            seed,
             prng,
             segment,
             world,

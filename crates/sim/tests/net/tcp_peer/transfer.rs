@@ -1,7 +1,8 @@
 //! Bytes in both directions, each of them compared.
 
-use crate::net::tcp_peer::lab::{LOSSES, Lab, seeds};
+use crate::net::tcp_peer::lab::{LOSSES, Lab, SEEDS};
 use crate::net::tcp_peer::talk::Talk;
+use rayos_kernel::base::seeds::seeds;
 use rayos_kernel::base::service::Service;
 use rayos_kernel::base::time::Duration;
 
@@ -25,8 +26,8 @@ fn hear_echo(seed: u64) -> Lab {
 }
 
 #[test]
-fn an_echo_is_what_was_said_to_the_last_byte() {
-    for seed in seeds() {
+fn an_echo_is_what_was_said_to_the_last_byte_for_any_seed() {
+    for seed in seeds(SEEDS) {
         hear_echo(seed);
     }
 }
@@ -39,8 +40,8 @@ fn the_same_seed_gives_the_same_frames_at_the_same_time() {
 }
 
 #[test]
-fn the_kernel_reads_what_the_peer_has_sent() {
-    for seed in seeds() {
+fn the_kernel_reads_what_the_peer_has_sent_for_any_seed() {
+    for seed in seeds(SEEDS) {
         let mut lab = Lab::new(seed);
         lab.spoil_wire(&LOSSES);
         let socket = lab.socket();
@@ -59,8 +60,8 @@ fn the_kernel_reads_what_the_peer_has_sent() {
 }
 
 #[test]
-fn a_peer_that_reads_now_and_then_gets_everything() {
-    for seed in seeds() {
+fn a_peer_that_reads_now_and_then_gets_everything_for_any_seed() {
+    for seed in seeds(SEEDS) {
         let mut lab = Lab::new(seed);
         lab.spoil_wire(&LOSSES);
         let socket = lab.socket();

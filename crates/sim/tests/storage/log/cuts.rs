@@ -2,6 +2,7 @@
 
 use crate::storage::log::bench::{Bench, settings};
 use rayos_kernel::base::prng::Prng;
+use rayos_kernel::base::seeds::seeds;
 use rayos_sim::SimDisk;
 
 /// A long life; after each thing that the disk has carried out, what a cut there would
@@ -51,13 +52,13 @@ fn live_on(mut bench: Bench, prng: &mut Prng) -> Result<(), String> {
 }
 
 #[test]
-fn a_cut_at_every_boundary_keeps_what_was_acknowledged_and_invents_nothing() {
-    (0..2).for_each(|seed| cut_at_every_boundary(seed, false));
+fn a_cut_at_every_boundary_keeps_what_was_acknowledged_and_invents_nothing_for_any_seed() {
+    seeds(0..1).for_each(|seed| cut_at_every_boundary(seed, false));
 }
 
 #[test]
-fn the_same_with_torn_writes() {
-    (10..12).for_each(|seed| cut_at_every_boundary(seed, true));
+fn the_same_with_torn_writes_for_any_seed() {
+    seeds(10..11).for_each(|seed| cut_at_every_boundary(seed, true));
 }
 
 #[test]

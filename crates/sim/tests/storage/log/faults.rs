@@ -2,6 +2,7 @@
 
 use crate::storage::log::bench::{Bench, settings};
 use rayos_kernel::base::prng::Prng;
+use rayos_kernel::base::seeds::seeds;
 use rayos_kernel::base::time::Duration;
 use rayos_kernel::storage::log::LogStateView;
 use rayos_sim::{DiskFaults, SimDisk};
@@ -79,8 +80,8 @@ fn a_bit_that_rots_is_made_up_for_or_found() {
 }
 
 #[test]
-fn a_dying_disk_fails_its_log_and_what_was_acknowledged_is_still_there() {
-    for seed in 0..50 {
+fn a_dying_disk_fails_its_log_and_what_was_acknowledged_is_still_there_for_any_seed() {
+    for seed in seeds(0..50) {
         let mut prng = Prng::new(seed);
         let mut bench = Bench::fresh(SimDisk::new(0, settings(true), seed));
         bench.disk.0.set_faults(DiskFaults {

@@ -84,7 +84,7 @@ fn a_degraded_node_keeps_its_container_and_gets_no_new_one() {
         world.answer_of(node, "recover run degrade");
     }
     assert_eq!(watch(&mut world, None), host);
-    world.ask(2, "schedule run web.wasm --name two");
+    world.ask(2, "schedule run web.wasm --name two --expose 80");
     let counts = |world: &mut World| {
         world.run_for(Duration::from_secs(5));
         [0, 1, 2].map(|it| {

@@ -2,6 +2,7 @@
 
 use super::model::{Bug, CAPACITY, Model, STEPS_PER_S};
 use rayos_kernel::base::prng::Prng;
+use rayos_kernel::base::seeds::seeds;
 use rayos_kernel::workloads::schedule::planner::next_plan;
 use rayos_kernel::workloads::schedule::state::*;
 use rayos_sim::packing;
@@ -198,16 +199,9 @@ fn check_wishes(model: &Model) -> Result<(), String> {
 }
 
 #[test]
-fn wishes_are_met_whatever_happens_to_nodes() {
-    let seeds = match std::env::var("RAYOS_SEED").map(|seed| seed.parse().expect("a number")) {
-        Ok(seed) => seed..seed + 1,
-        Err(_) if std::env::var_os("RAYOS_LONG").is_some() => 0..5_000,
-        Err(_) => 0..1_000,
-    };
-    for seed in seeds {
-        if let Err(why) = run(seed, None) {
-            panic!("{why}\nto repeat it: RAYOS_SEED={seed} cargo test -p rayos-sim wishes_are_met");
-        }
+fn wishes_are_met_for_any_seed() {
+    for seed in seeds(0..1_000) {
+        run(seed, None).unwrap_or_else(|why| panic!("{why}"));
     }
 }
 

@@ -1,4 +1,4 @@
-//! A million random operations, each with the result that a naive model gives.
+//! Random operations, each with the result that a naive model gives.
 
 use super::super::constraint::{Constraints, PortRange};
 use super::super::{
@@ -6,6 +6,7 @@ use super::super::{
 };
 use super::model::{Model, Places};
 use crate::base::prng::Prng;
+use crate::base::seeds::short_or_long;
 use crate::base::subject::Subject;
 use crate::base::time::{Duration, Instant};
 use core::num::{NonZeroU32, NonZeroU64};
@@ -13,6 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::string::{String, ToString};
 use std::vec::Vec;
 
+/// In the long form; the short form makes an eighth of them.
 const OPERATIONS: u64 = 1_050_000;
 /// The number of operations after which the pattern changes: many long-lived rights, or few
 /// short-lived ones.
@@ -396,9 +398,10 @@ impl Lab {
 }
 
 #[test]
-fn a_million_operations_end_as_in_a_naive_model_and_nobody_gets_in_after_a_revoke() {
+fn random_operations_end_as_in_a_naive_model_and_nobody_gets_in_after_a_revoke() {
     let mut lab = Lab::new();
-    for operation in 0..OPERATIONS {
+    let divisor: u64 = short_or_long(8, 1);
+    for operation in 0..OPERATIONS / divisor {
         if operation % MOOD == 0 {
             lab.is_crowded = operation / MOOD % 2 == 1;
             lab.constraint_in = 1 + operation / MOOD % 3;
@@ -418,7 +421,7 @@ fn a_million_operations_end_as_in_a_naive_model_and_nobody_gets_in_after_a_revok
             .rights()
             .all(|right| lab.grants.running(right).unwrap_or(0) == 0)
     );
-    std::println!("{OPERATIONS} operations: {:#?}", lab.seen);
+    std::println!("{:#?}", lab.seen);
     let each = [
         ("grant", 100_000),
         ("delegate", 100_000),
@@ -450,6 +453,6 @@ fn a_million_operations_end_as_in_a_naive_model_and_nobody_gets_in_after_a_revok
     let each = each.map(|(name, least)| (name.to_string(), least));
     for (name, least) in each.into_iter().chain(errors).chain(refusals) {
         let times = lab.seen.get(&name).copied().unwrap_or_default();
-        assert!(times >= least, "{name}: only {times} times");
+        assert!(times * divisor >= least, "{name}: only {times} times");
     }
 }

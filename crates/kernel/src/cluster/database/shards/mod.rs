@@ -31,6 +31,7 @@ pub use transactions::{Isolation, Summary};
 use super::message::Label;
 use super::replica::Replica;
 use crate::base::metric::Usage;
+use crate::base::pause::Pause;
 use crate::base::prng::Prng;
 use crate::base::time::{Duration, Instant};
 use crate::cluster::raft::{Member, NodeId, Settings};
@@ -408,6 +409,12 @@ impl Shards {
             group.send(*shard, &mut self.post);
         }
         self.post.flush(send);
+    }
+
+    pub fn on_pause(&mut self, pause: Pause) {
+        let groups = self.groups.values_mut();
+        let replicas = groups.filter_map(|it| it.replica.as_mut());
+        replicas.for_each(|replica| replica.raft.on_pause(pause));
     }
 
     /// Adapts the time-outs of elections to the network.

@@ -10,12 +10,9 @@ use super::health::ReplicaState;
 use super::map::{Consistency, Map};
 use super::objects::{Draft, Object, ObjectName};
 use super::*;
+use crate::base::seeds::seeds;
 use std::collections::BTreeSet;
 use world::{Bug, World};
-
-fn number(variable: &str) -> Option<u64> {
-    std::env::var(variable).ok()?.parse().ok()
-}
 
 fn world_with_volume(hosts: usize) -> (World, u64) {
     let mut world = World::new(1, hosts, &Map::new(1, 3, CHUNKS));
@@ -41,36 +38,31 @@ fn read(world: &mut World, host: usize, id: u64) -> Result<u8, StoreError> {
 }
 
 #[test]
-fn random_lives_are_linearizable_and_heal() {
-    let count = if number("RAYOS_LONG") == Some(1) {
-        1000
-    } else {
-        24
-    };
-    let seeds = number("RAYOS_SEED").map_or(0..count, |seed| seed..seed + 1);
-    let runs =
-        seeds.map(|seed| runs::run(seed, None).unwrap_or_else(|why| panic!("seed {seed}: {why}")));
+fn random_lives_are_linearizable_and_heal_for_any_seed() {
+    let runs = seeds(0..24).map(|seed| runs::run(seed, None).unwrap_or_else(|why| panic!("{why}")));
     println!("{} operations", runs.sum::<u64>());
 }
 
 #[test]
 fn planted_bugs_are_found() {
     use Bug::*;
-    for bug in [
-        AnswersBeforeDurable,
-        CountsUnconfirmedWrites,
-        AcceptsOldEpochs,
-        TrustsWipedDisk,
-        SkipsWriteBack,
-        ReadsDamageAsHole,
-        SwapsBlindly,
-        MovesWithoutCopying,
-        KeepsEpochOverReboot,
-        NeverCatchesUp,
-        FlushesNothing,
-        ConfirmsEveryObject,
+    // Each with a seed that is known to find it.
+    for (bug, first) in [
+        (AnswersBeforeDurable, 0),
+        (CountsUnconfirmedWrites, 0),
+        (AcceptsOldEpochs, 2),
+        (TrustsWipedDisk, 6),
+        (SkipsWriteBack, 25),
+        (ReadsDamageAsHole, 4),
+        (SwapsBlindly, 0),
+        (MovesWithoutCopying, 3),
+        (KeepsEpochOverReboot, 3),
+        (NeverCatchesUp, 1),
+        (FlushesNothing, 20),
+        (ConfirmsEveryObject, 1),
     ] {
-        let found = (0..200).find_map(|seed| Some((seed, runs::run(seed, Some(bug)).err()?)));
+        let found =
+            (first..first + 200).find_map(|seed| Some((seed, runs::run(seed, Some(bug)).err()?)));
         let (seed, why) = found.unwrap_or_else(|| panic!("{bug:?} is not found"));
         assert!(
             runs::run(seed, None).is_ok(),

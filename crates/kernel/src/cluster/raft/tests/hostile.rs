@@ -2,6 +2,7 @@
 
 use super::member;
 use crate::base::prng::Prng;
+use crate::base::seeds::seeds;
 use crate::base::time::{Duration, Instant};
 use crate::cluster::raft::*;
 use crate::storage::log::LogModel;
@@ -89,8 +90,8 @@ fn body(prng: &mut Prng) -> Body {
 
 /// What was committed stays, and nothing breaks an invariant.
 #[test]
-fn messages_that_no_node_sends_change_nothing_that_is_committed() {
-    for seed in 0..2_000 {
+fn messages_that_no_node_sends_change_nothing_that_is_committed_for_any_seed() {
+    for seed in seeds(0..2_000) {
         let mut prng = Prng::new(seed);
         let (mut raft, mut log) = (follower(), LogModel::default());
         let (mut now, mut commit) = (Instant::ZERO, 0);

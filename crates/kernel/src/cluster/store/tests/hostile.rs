@@ -4,9 +4,8 @@ use super::super::commands::GROUPS;
 use super::Rig;
 use super::snapshots::{restore, snapshot};
 use crate::base::prng::Prng;
+use crate::base::seeds::seeds;
 use std::vec::Vec;
-
-const SEEDS: core::ops::Range<u64> = 0..3000;
 
 const WORDS: [&str; 24] = [
     "",
@@ -69,8 +68,8 @@ fn request(prng: &mut Prng) -> Vec<u8> {
 }
 
 #[test]
-fn whatever_a_client_sends_it_and_others_are_served() {
-    for seed in SEEDS {
+fn whatever_a_client_sends_it_and_others_are_served_for_any_seed() {
+    for seed in seeds(0..3000) {
         let mut prng = Prng::new(seed);
         let mut rig = Rig::new();
         let steady = rig.connect();

@@ -42,7 +42,7 @@ macro_rules! node {
 mod backups;
 mod book;
 mod hostile;
-mod redis;
+mod interop;
 mod requests;
 mod sessions;
 mod snapshots;

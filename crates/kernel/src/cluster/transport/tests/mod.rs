@@ -6,15 +6,16 @@ use super::{
     CLUSTER_MESSAGE_BYTES_MAX, CLUSTER_PEER_MESSAGES_MAX, JoinToken, Joiner, Outcome, PeerState,
     Refusal, Refused, Transport,
 };
+use crate::base::seeds::seeds;
 use crate::base::time::{Duration, Instant};
 use crate::net::packet::Endpoint;
-use world::{FINE, Weather, World, seeds};
+use world::{FINE, Weather, World};
 
 const SECOND: Duration = Duration::from_secs(1);
 
 #[test]
-fn on_a_bad_network_every_message_comes_once_and_unchanged_or_not_at_all() {
-    for seed in seeds(6) {
+fn on_a_bad_network_every_message_comes_once_and_unchanged_or_not_at_all_for_any_seed() {
+    for seed in seeds(0..6) {
         let mut world = World::new(seed, 4);
         world.weather = Weather {
             lost: [5, 15, 30][seed as usize % 3],

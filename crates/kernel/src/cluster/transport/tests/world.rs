@@ -39,7 +39,6 @@ struct Datagram {
 }
 
 pub struct World {
-    seed: u64,
     pub now: Instant,
     pub prng: Prng,
     pub weather: Weather,
@@ -60,7 +59,6 @@ impl World {
     /// Machine `n` is node `n + 1`.
     pub fn new(seed: u64, count: u8) -> Self {
         let mut world = Self {
-            seed,
             now: Instant::ZERO,
             prng: Prng::new(seed),
             weather: FINE,
@@ -250,24 +248,6 @@ impl World {
     pub fn told(&self, index: usize) -> List<String> {
         self.log[index].iter().map(ToString::to_string).collect()
     }
-}
-
-impl Drop for World {
-    fn drop(&mut self) {
-        if std::thread::panicking() {
-            std::println!(
-                "again: RAYOS_SEED={} cargo test -p rayos-kernel --lib cluster::transport",
-                self.seed
-            );
-        }
-    }
-}
-
-/// `RAYOS_SEED` chooses a single one.
-pub fn seeds(count: u64) -> core::ops::Range<u64> {
-    let chosen = std::env::var("RAYOS_SEED").ok();
-    let chosen = chosen.and_then(|seed| seed.parse().ok());
-    chosen.map_or(0..count, |seed| seed..seed + 1)
 }
 
 const EVERYBODY: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 77, 0, 255));

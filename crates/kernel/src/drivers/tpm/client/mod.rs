@@ -24,6 +24,7 @@ pub use view::{ClientState, ClientView, Counters};
 use crate::base::digest::Digest;
 use crate::base::fixed::{Full, Table};
 use crate::base::metric::Usage;
+use crate::base::pause::Pause;
 use crate::base::time::{Duration, Instant};
 use crate::base::tpm::{TpmFacts, TpmFault, TpmPort};
 use crate::drivers::tpm::codec::bank::BankSet;
@@ -150,6 +151,17 @@ impl Client {
         self.port_deadline = port.next_deadline(now);
         if facts.is_gone && self.running.is_none() {
             self.state = ClientState::Failed(TpmError::Fault(TpmFault::Gone));
+        }
+    }
+
+    /// Takes a pause of the machine out of the timeouts of the running job.
+    pub fn on_pause(&mut self, pause: Pause, port: &mut dyn TpmPort) {
+        port.on_pause(pause);
+        if let Some(running) = &mut self.running {
+            pause.postpone(&mut running.deadline);
+        }
+        if let Exchange::Abandoned { until } = &mut self.exchange {
+            pause.postpone(until);
         }
     }
 

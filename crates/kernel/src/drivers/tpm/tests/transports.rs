@@ -2,7 +2,8 @@
 
 use super::crb_model::{self, CrbModel};
 use super::tis_model::{self, TisModel};
-use super::{command, echo, run};
+use super::{Model, command, echo, run};
+use crate::base::pause::Pause;
 use crate::base::time::{Duration, Instant};
 use crate::base::tpm::{TpmFault, TpmPort};
 use crate::drivers::tpm::crb::Crb;
@@ -43,6 +44,26 @@ fn commands_of_every_length_arrive_whole_and_so_do_answers() {
         (crb.facts().vendor_id, crb.facts().revision),
         (0x1014, 0x11)
     );
+}
+
+#[test]
+fn a_command_times_out_later_by_the_length_of_a_pause() {
+    let model = TisModel::new(tis_model::Defect::NeverAnswers, 1);
+    let mut port = Tis::new(model.clone()).unwrap();
+    let usual = run(&mut port, &model, START, &command(20)).took;
+    let (mut now, length) = (START + usual, Duration::from_secs(60));
+    let (start, mut pause_at) = (now, Some(now + Duration::from_secs(1)));
+    port.send(now, &command(20)).unwrap();
+    while port.poll(now, &mut [0; 64]).is_none() {
+        now = port.next_deadline(now).unwrap();
+        if pause_at.take_if(|at| now >= *at).is_some() {
+            now = now + length;
+            let noticed_at = now;
+            port.on_pause(Pause { length, noticed_at });
+        }
+        model.set_now(now);
+    }
+    assert_eq!(now.since(start).as_millis(), usual.plus(length).as_millis());
 }
 
 #[test]

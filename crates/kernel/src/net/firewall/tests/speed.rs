@@ -1,6 +1,7 @@
 //! How many decisions need no search, and how long they take.
 
 use super::rig::*;
+use crate::base::seeds::short_or_long;
 use crate::base::time::Instant;
 use crate::net::firewall::flow::{ACK, SYN};
 use crate::net::firewall::rules::Rules;
@@ -8,8 +9,6 @@ use crate::net::firewall::{Tuple, Verdict, workload};
 use crate::net::packet::Direction::{In, Out};
 use std::format;
 use std::time::Instant as HostInstant;
-
-const CHECKS: u32 = 200_000;
 
 #[test]
 fn two_thirds_of_a_busy_node_s_packets_need_no_search() {
@@ -29,7 +28,7 @@ fn two_thirds_of_a_busy_node_s_packets_need_no_search() {
     assert_eq!(firewall.counts().denied, before + 1);
 }
 
-/// Prints a table; run with `--nocapture`.
+/// Prints a table; run with `RAYOS_LONG=1`, `--release` and `--nocapture`.
 #[test]
 fn the_time_of_a_decision_is_measured() {
     std::println!("rules  meets  search ns  table ns");
@@ -63,9 +62,10 @@ fn the_time_of_a_decision_is_measured() {
 }
 
 fn nanos(mut decide: impl FnMut(u32)) -> u128 {
+    let checks: u32 = short_or_long(500, 200_000);
     let start = HostInstant::now();
-    for number in 0..CHECKS {
+    for number in 0..checks {
         decide(number);
     }
-    start.elapsed().as_nanos() / u128::from(CHECKS)
+    start.elapsed().as_nanos() / u128::from(checks)
 }

@@ -1,6 +1,7 @@
 //! Forged addresses, forbidden frames, and noise.
 
 use super::*;
+use crate::base::seeds::short_or_long;
 use crate::net::quic::QUIC_UNVALIDATED_MAX;
 use crate::net::quic::wire::put;
 
@@ -206,7 +207,7 @@ fn a_bad_request_or_a_lack_of_memory_costs_only_that_request() {
 #[test]
 fn random_frames_break_nothing_and_leak_nothing() {
     let mut world = World::new(0);
-    for _ in seeds(150) {
+    for _ in 0..short_or_long(150, 4_500) {
         let id = world.open();
         let mut accepted = Vec::new();
         while world.sides[SERVER]

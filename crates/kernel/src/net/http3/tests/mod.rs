@@ -203,11 +203,3 @@ impl World {
         }
     }
 }
-
-fn seeds(short: u64) -> core::ops::Range<u64> {
-    0..if std::env::var_os("RAYOS_LONG").is_some() {
-        30 * short
-    } else {
-        short
-    }
-}

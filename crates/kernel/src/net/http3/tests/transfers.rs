@@ -1,6 +1,7 @@
 //! What honest peers can rely on.
 
 use super::*;
+use crate::base::seeds::seeds;
 
 /// The client posts so many bytes and gets them back.
 fn echo(
@@ -70,8 +71,8 @@ fn a_clean_link_loses_nothing_and_the_windows_open() {
 }
 
 #[test]
-fn every_byte_arrives_over_bad_links_while_keys_change() {
-    for seed in seeds(12) {
+fn every_byte_arrives_over_bad_links_while_keys_change_for_any_seed() {
+    for seed in seeds(0..12) {
         let mut world = World::new(seed);
         world.faults_one_in = [8, 15, 50][seed as usize % 3];
         world.sides[seed as usize % 2].quic.set_packets_a_key(30);

@@ -2,6 +2,7 @@
 
 use super::world::{PORT, address};
 use crate::base::prng::Prng;
+use crate::base::seeds::{chosen_seed, seeds};
 use crate::base::tenant::Tenant;
 use crate::base::time::{Duration, Instant};
 use crate::net::packet::Endpoint;
@@ -200,14 +201,11 @@ impl Attack {
 }
 
 #[test]
-fn hostile_segments_break_no_promise() {
-    let is_long = std::env::var_os("RAYOS_LONG").is_some();
-    let (seeds, steps) = if is_long { (200, 20_000) } else { (12, 1_500) };
-    if !is_long {
-        std::println!("shortened to {seeds} x {steps} steps; RAYOS_LONG=1 runs 200 x 20,000");
-    }
+fn hostile_segments_break_no_promise_for_any_seed() {
+    const SHORT_SEEDS: u64 = 12;
     let mut states = BTreeMap::new();
-    for seed in 0..seeds {
+    for seed in seeds(0..SHORT_SEEDS) {
+        let steps = if seed < SHORT_SEEDS { 1_500 } else { 20_000 };
         // Sometimes hardly any memory.
         let memory = [2 << 20, 20 * 8192][seed as usize % 2];
         let mut attack = Attack {
@@ -265,5 +263,8 @@ fn hostile_segments_break_no_promise() {
             (Some(0), Some(0))
         );
     }
-    assert!(states.len() >= 8, "not every state was met: {states:?}");
+    assert!(
+        states.len() >= 8 || chosen_seed().is_some(),
+        "not every state was met: {states:?}"
+    );
 }

@@ -2,14 +2,13 @@
 
 use super::super::analysis::Test;
 use super::*;
+use crate::base::seeds::{chosen_seed, seeds};
 
 /// Their least common multiple is `HYPERPERIOD`.
 const PERIODS_MS: [Nanos; 10] = [2, 3, 4, 5, 6, 10, 12, 15, 20, 30];
 const HYPERPERIOD: Nanos = 60 * MS;
 
-fn seeds() -> core::ops::Range<u64> {
-    0..std::env::var_os("RAYOS_LONG").map_or(2_000, |_| 50_000)
-}
+const SEEDS: core::ops::Range<u64> = 0..2_000;
 
 fn one_of<T: Copy>(prng: &mut Prng, all: &[T]) -> T {
     all[prng.below(all.len() as u64) as usize]
@@ -31,9 +30,9 @@ fn set(prng: &mut Prng, algorithms: &[Algorithm], mut per_mille: u64) -> Vec<Spe
 }
 
 #[test]
-fn deadline_policies_miss_nothing_at_full_utilization_and_admit_no_more() {
+fn deadline_policies_miss_nothing_at_full_utilization_and_admit_no_more_for_any_seed() {
     let all = [EarliestDeadline, LeastLaxity, ConstantBandwidth];
-    for seed in seeds() {
+    for seed in seeds(SEEDS) {
         for algorithms in [&all[..1], &all] {
             let mut specs = set(&mut Prng::new(seed), algorithms, 1000);
             assert!(is_admitted(&specs, 0), "seed {seed}");
@@ -48,16 +47,17 @@ fn deadline_policies_miss_nothing_at_full_utilization_and_admit_no_more() {
 
 /// These tests are exact, and a common start is the worst case.
 #[test]
-fn a_set_is_refused_exactly_if_it_misses() {
-    for algorithm in [
+fn a_set_is_refused_exactly_if_it_misses_for_any_seed() {
+    let algorithms = [
         EarliestDeadline,
         LeastLaxity,
         FixedPriority,
         RateMonotonic,
         DeadlineMonotonic,
-    ] {
-        let mut verdicts = [0; 2];
-        for seed in seeds() {
+    ];
+    let mut verdicts = algorithms.map(|algorithm| (algorithm, [0; 2]));
+    for seed in seeds(SEEDS) {
+        for &mut (algorithm, ref mut verdicts) in &mut verdicts {
             let mut prng = Prng::new(seed);
             let mut specs = set(&mut prng, &[algorithm], 501 + seed % 500);
             for (index, spec) in specs.iter_mut().enumerate() {
@@ -74,11 +74,9 @@ fn a_set_is_refused_exactly_if_it_misses() {
             );
             verdicts[usize::from(misses.is_empty())] += 1;
         }
-        assert!(
-            verdicts.iter().all(|it| *it > 50),
-            "{algorithm:?}: {verdicts:?}"
-        );
     }
+    let has_both = verdicts.iter().flat_map(|it| it.1).all(|count| count > 50);
+    assert!(has_both || chosen_seed().is_some(), "{verdicts:?}");
 }
 
 /// Task 0 is a group, task 1 a service.
@@ -108,9 +106,9 @@ fn any_task(prng: &mut Prng) -> Spec {
 }
 
 #[test]
-fn guarantees_hold_in_any_mix_whatever_other_tasks_do() {
+fn guarantees_hold_in_any_mix_whatever_other_tasks_do_for_any_seed() {
     const RESERVE: Nanos = 50 * MS;
-    for seed in seeds() {
+    for seed in seeds(SEEDS) {
         let mut prng = Prng::new(seed);
         let server = Spec::new(ConstantBandwidth, 100 * US + prng.below(MS), 2 * MS);
         let mut specs = [Work::Group, Work::Service]

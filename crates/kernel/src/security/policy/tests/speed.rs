@@ -1,6 +1,7 @@
-//! Measures checks; run with `--release` and `--nocapture`.
+//! Measures checks; run with `RAYOS_LONG=1`, `--release` and `--nocapture`.
 
 use super::rig::*;
+use crate::base::seeds::short_or_long;
 use crate::limits::{POLICY_CONTEXTS_MAX, POLICY_RULES_MAX};
 use crate::security::policy::*;
 use std::format;
@@ -8,18 +9,13 @@ use std::hint::black_box;
 use std::string::String;
 use std::time::Instant;
 
-const CHECKS: u32 = if cfg!(debug_assertions) {
-    500
-} else {
-    1_000_000
-};
-
 fn nanos(mut check: impl FnMut()) -> u128 {
+    let checks: u32 = short_or_long(500, 1_000_000);
     let start = Instant::now();
-    for _ in 0..CHECKS {
+    for _ in 0..checks {
         check();
     }
-    start.elapsed().as_nanos() / u128::from(CHECKS)
+    start.elapsed().as_nanos() / u128::from(checks)
 }
 
 /// A linear search without an index, for comparison.

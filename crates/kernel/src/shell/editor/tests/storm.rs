@@ -1,7 +1,8 @@
-//! Ten million bytes that no user would type, and a good line after them.
+//! Megabytes that no user would type, and a good line after them.
 
 use super::rig::{PROMPT, Rig};
 use crate::base::prng::Prng;
+use crate::base::seeds::short_or_long;
 use crate::base::time::Duration;
 use crate::shell::editor::Event;
 use crate::shell::parse::{Line, Scratch};
@@ -9,7 +10,7 @@ use std::boxed::Box;
 use std::string::String;
 use std::vec::Vec;
 
-/// Bytes that each kind of weather brings; all six together are ten millions and more.
+/// Bytes that each kind of weather brings; all six together are ten million. The short form types a fifth.
 const STORM_BYTES: usize = 1_750_000;
 /// How often, in bytes, the terminal is compared with the editor.
 const CHECKED_EACH: u64 = 5;
@@ -158,13 +159,14 @@ fn busy_fingers(prng: &mut Prng, out: &mut Vec<u8>) {
 fn weather_the_storm(seed: u64, weather: Weather) {
     let mut prng = Prng::new(seed);
     let mut bytes = Vec::new();
+    let round_bytes = short_or_long(STORM_BYTES / 5, STORM_BYTES) / COLUMNS.len();
     for (round, columns) in COLUMNS.iter().enumerate() {
         let mut rig = Rig::new(*columns);
         let mut typed = 0;
-        while typed < STORM_BYTES / COLUMNS.len() {
+        while typed < round_bytes {
             bytes.clear();
             weather(&mut prng, &mut bytes);
-            bytes.truncate(STORM_BYTES / COLUMNS.len());
+            bytes.truncate(round_bytes);
             typed += bytes.len();
             blow(&mut prng, &mut rig, &bytes);
             if prng.one_in(200) {

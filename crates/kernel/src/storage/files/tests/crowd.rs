@@ -6,6 +6,7 @@ use super::checker::check;
 use crate::base::file_sink::{FileId, FileSink};
 use crate::base::prng::Prng;
 use crate::base::report::Report;
+use crate::base::seeds::seeds;
 use crate::storage::fat::Kind;
 use std::format;
 use std::vec::Vec;
@@ -97,8 +98,8 @@ fn run(kind: Kind, seed: u64, fails: bool) {
 }
 
 #[test]
-fn a_crowd_leaves_whole_files_and_no_cluster_that_belongs_to_none() {
-    for seed in 0..60 {
+fn a_crowd_leaves_whole_files_and_no_cluster_that_belongs_to_none_for_any_seed() {
+    for seed in seeds(0..60) {
         for kind in [Kind::Fat12, Kind::Fat16, Kind::Fat32] {
             run(kind, seed, false);
         }
@@ -106,8 +107,8 @@ fn a_crowd_leaves_whole_files_and_no_cluster_that_belongs_to_none() {
 }
 
 #[test]
-fn a_crowd_on_a_disk_that_fails_leaves_whole_files() {
-    for seed in 0..60 {
+fn a_crowd_on_a_disk_that_fails_leaves_whole_files_for_any_seed() {
+    for seed in seeds(0..60) {
         for kind in [Kind::Fat12, Kind::Fat16, Kind::Fat32] {
             run(kind, seed, true);
         }

@@ -3,6 +3,7 @@
 use super::super::Act;
 use super::bench::{Bench, FIRST};
 use crate::base::prng::Prng;
+use crate::base::seeds::short_or_long;
 use crate::storage::fat::Kind;
 use crate::storage::rig::Rig;
 use std::format;
@@ -107,7 +108,7 @@ fn use_it(bench: &mut Bench, prng: &mut Prng) {
 
 fn fuzz(kind: Kind, seeds: core::ops::Range<u64>) {
     let original = Original::new(kind);
-    for seed in seeds {
+    for seed in seeds.step_by(short_or_long(5, 1)) {
         let mut prng = Prng::new(seed);
         let mut rig = Rig::new(&[1]);
         rig.disks = [original.damaged(&mut prng)].into();

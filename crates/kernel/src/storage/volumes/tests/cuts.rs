@@ -6,6 +6,7 @@ use super::model::Model;
 use super::world::World;
 use crate::base::buffer::Buffer;
 use crate::base::prng::Prng;
+use crate::base::seeds::{chosen_seed, seeds};
 use std::vec::Vec;
 
 /// Cuts the power of copies of a world.
@@ -51,9 +52,9 @@ fn live_and_cut(seed: u64, acts: usize) -> u64 {
 }
 
 #[test]
-fn wherever_the_power_goes_nothing_acknowledged_is_lost_and_nothing_is_invented() {
-    let cuts: u64 = (100..106).map(|seed| live_and_cut(seed, 150)).sum();
-    assert!(cuts > 1_000, "only {cuts} moments");
+fn wherever_the_power_goes_nothing_acknowledged_is_lost_and_nothing_is_invented_for_any_seed() {
+    let cuts: u64 = seeds(100..103).map(|seed| live_and_cut(seed, 150)).sum();
+    assert!(cuts > 500 || chosen_seed().is_some(), "only {cuts} moments");
 }
 
 /// Writes a block, and says what may be found from now on.

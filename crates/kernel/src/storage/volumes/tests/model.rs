@@ -4,6 +4,7 @@ use super::super::*;
 use super::audit::audit;
 use super::world::World;
 use crate::base::prng::Prng;
+use crate::base::seeds::seeds;
 use std::format;
 use std::string::{String, ToString};
 use std::vec::Vec;
@@ -197,8 +198,8 @@ impl Model {
 }
 
 #[test]
-fn a_long_random_life_with_power_cuts_and_remounts_is_that_of_the_model() {
-    for seed in 0..40 {
+fn a_long_random_life_with_power_cuts_and_remounts_is_that_of_the_model_for_any_seed() {
+    for seed in seeds(0..40) {
         // A small pool is full now and then.
         let mut world = World::new(seed, if seed % 3 == 0 { 330 } else { 1024 }, 1);
         world.disks.transfer_bytes_max = if seed % 2 == 0 { 1 << 20 } else { 16 << 10 };

@@ -5,16 +5,16 @@ mod grammar;
 
 use super::Rig;
 use crate::base::prng::Prng;
+use crate::base::seeds::seeds;
 use answer::Answer;
 use std::io::{BufRead, BufReader, Write};
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::string::String;
-use std::time::SystemTime;
+use std::time::{Instant, SystemTime};
 use std::vec::Vec;
 
-const SEEDS: core::ops::Range<u64> = 0..500;
 const COMMANDS: usize = 200;
 
 /// A server without files, which ends with the test.
@@ -24,8 +24,7 @@ struct Server {
 }
 
 impl Server {
-    /// `None` if Redis is not installed.
-    fn start() -> Option<Self> {
+    fn start() -> Self {
         let folder = std::env::temp_dir().join(std::format!("rayos-redis-{}", std::process::id()));
         std::fs::create_dir_all(&folder).unwrap();
         let mut command = Command::new("redis-server");
@@ -44,7 +43,7 @@ impl Server {
             .stdout(Stdio::piped())
             .spawn();
         let mut server = Self {
-            process: started.ok()?,
+            process: started.expect("redis-server is not installed; run cargo xtask doctor"),
             folder,
         };
         let output = BufReader::new(server.process.stdout.take().unwrap());
@@ -53,7 +52,7 @@ impl Server {
             output.lines().map_while(Result::ok).any(is_ready),
             "redis-server does not start"
         );
-        Some(server)
+        server
     }
 
     fn connect(&self) -> BufReader<UnixStream> {
@@ -74,6 +73,8 @@ struct Pair {
     rig: Rig,
     client: u64,
     redis: BufReader<UnixStream>,
+    /// The longest round trip to Redis, which bounds the difference between the two clocks.
+    skew_ms: u64,
 }
 
 impl Pair {
@@ -83,11 +84,13 @@ impl Pair {
         words
             .iter()
             .for_each(|word| bytes += &std::format!("${}\r\n{word}\r\n", word.len()));
+        let sent = Instant::now();
         self.redis.get_mut().write_all(bytes.as_bytes()).unwrap();
         let theirs = Answer::read(&mut self.redis);
         let now = SystemTime::now()
             .duration_since(SystemTime::UNIX_EPOCH)
             .unwrap();
+        self.skew_ms = self.skew_ms.max(sent.elapsed().as_millis() as u64);
         self.rig.now_ms = now.as_millis() as u64;
         let ours = self.rig.send(self.client, bytes.as_bytes());
         (Answer::read(&mut &*ours), theirs)
@@ -99,7 +102,12 @@ fn compare(server: &Server, seed: u64) {
     let mut rig = Rig::new();
     let client = rig.connect();
     let redis = server.connect();
-    let mut pair = Pair { rig, client, redis };
+    let mut pair = Pair {
+        rig,
+        client,
+        redis,
+        skew_ms: 0,
+    };
     let protocol = if seed.is_multiple_of(2) { "2" } else { "3" };
     pair.ask(&["HELLO".into(), protocol.into()]);
     pair.ask(&["FLUSHALL".into()]);
@@ -112,12 +120,12 @@ fn compare(server: &Server, seed: u64) {
         let (ours, theirs) = pair.ask(&words);
         said.push(words.join(" "));
         let is_same = match name.as_str() {
-            "exec" => ours.is_same_list(&theirs, &queued),
-            name => ours.is_same(&theirs, name),
+            "exec" => ours.is_same_list(&theirs, &queued, pair.skew_ms),
+            name => ours.is_same(&theirs, name, pair.skew_ms),
         };
         assert!(
             is_same,
-            "{}\nours:  {ours:?}\nRedis: {theirs:?}\nto repeat it: RAYOS_SEED={seed} cargo test -p rayos-kernel --lib store::tests::redis",
+            "{}\nours:  {ours:?}\nRedis: {theirs:?}",
             said.join("\n")
         );
         match name.as_str() {
@@ -131,13 +139,7 @@ fn compare(server: &Server, seed: u64) {
 }
 
 #[test]
-fn redis_answers_the_same() {
-    let Some(server) = Server::start() else {
-        std::eprintln!("skipped: redis-server is not installed; cargo xtask doctor tells how");
-        return;
-    };
-    match std::env::var("RAYOS_SEED").map(|seed| seed.parse()) {
-        Ok(seed) => compare(&server, seed.unwrap()),
-        Err(_) => SEEDS.for_each(|seed| compare(&server, seed)),
-    }
+fn redis_answers_the_same_for_any_seed() {
+    let server = Server::start();
+    seeds(0..500).for_each(|seed| compare(&server, seed));
 }

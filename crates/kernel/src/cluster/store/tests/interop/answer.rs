@@ -67,7 +67,7 @@ impl Answer {
     }
 
     /// Is it the same answer to the command of this name?
-    pub fn is_same(&self, other: &Self, command: &str) -> bool {
+    pub fn is_same(&self, other: &Self, command: &str, skew_ms: u64) -> bool {
         if UNORDERED.contains(&command) {
             return self.sorted(command).is_equal(&other.sorted(command));
         }
@@ -79,14 +79,15 @@ impl Answer {
         };
         match (time(self), time(other)) {
             (Some(one), Some(other)) if one > 0 => {
-                one.abs_diff(other) <= if command.contains("p") { 2000 } else { 2 }
+                let unit_ms = if command.starts_with('p') { 1 } else { 1000 };
+                one.abs_diff(other) <= (2000 + skew_ms).div_ceil(unit_ms)
             }
             _ => self.is_equal(other),
         }
     }
 
     /// The answers of a transaction, which began with `commands[0]`.
-    pub fn is_same_list(&self, other: &Self, commands: &[String]) -> bool {
+    pub fn is_same_list(&self, other: &Self, commands: &[String], skew_ms: u64) -> bool {
         let (Self::Many(_, ours), Self::Many(_, theirs)) = (self, other) else {
             return self == other;
         };
@@ -97,7 +98,7 @@ impl Answer {
             && pairs
                 .by_ref()
                 .zip(&commands[1..])
-                .all(|((one, other), name)| one.is_same(other, name))
+                .all(|((one, other), name)| one.is_same(other, name, skew_ms))
     }
 
     /// Redis writes numbers with as many as 17 digits, which are not always the shortest.

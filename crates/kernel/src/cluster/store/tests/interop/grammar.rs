@@ -179,15 +179,11 @@ fn word(kind: &str, prng: &mut Prng) -> String {
             "-inf", "+inf", "1", "(1", "2", "(2", "0.5", "3", "x", "-inf", "inf",
         ]),
         "lex" => of(&["-", "+", "[a", "(a", "[b", "(c", "[d", "-", "+", "a"]),
-        "time" => of(&[
-            "1000000",
-            "2000000",
-            "3000000",
-            "0",
-            "-1",
-            "x",
-            "9223372036854775807",
-        ]),
+        // With two equal timeouts, `GT` and `LT` would depend on whether the clock ticks between them.
+        "time" => match &*of(&["far", "far", "far", "0", "-1", "x", "9223372036854775807"]) {
+            "far" => (1_000_000 * (1 + prng.below(100_000))).to_string(),
+            time => time.to_string(),
+        },
         "moment" => of(&["4000000000", "5000000000000", "1", "x"]),
         "pattern" => of(&["*", "s*", "*1", "[a-c]*", "?", "h??h[^0]", "a", "\\a"]),
         "kind" => of(&["string", "hash", "list", "set", "zset", "none"]),
