@@ -5,7 +5,7 @@ import { createInterface } from "node:readline";
 import { chromium } from "playwright-core";
 
 const [, , executablePath, address, pictures] = process.argv;
-const WITHIN = { timeout: 60e3 };
+const WITHIN = { timeout: 180e3 };
 const FORMS = {
   light: { viewport: { width: 1280, height: 860 }, colorScheme: "light" },
   dark: { viewport: { width: 1280, height: 860 }, colorScheme: "dark" },
@@ -16,7 +16,7 @@ const args = ["--disable-gpu", "--disable-quic", "--disable-background-networkin
   "--disable-sync", "--no-proxy-server"];
 
 const axe = readFileSync(createRequire(import.meta.url).resolve("axe-core/axe.min.js"), "utf8");
-const browser = await chromium.launch({ executablePath, args });
+const browser = await chromium.launch({ executablePath, args, ...WITHIN });
 const problems = [];
 
 async function open(form, path) {

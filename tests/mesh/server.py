@@ -17,7 +17,7 @@ def unary(message, context):
     if message == b"fail":
         context.abort(grpc.StatusCode.NOT_FOUND, "no such thing")
     if message == b"cancelled?":
-        return b"yes" if cancelled.wait(30) else b"no"
+        return b"yes" if cancelled.wait(120) else b"no"
     context.set_trailing_metadata([it for it in context.invocation_metadata() if it.key == "note"])
     return message
 

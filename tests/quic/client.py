@@ -95,4 +95,4 @@ if sys.argv[2:] == ["flood"]:
             for datagram, address in connection.datagrams_to_send(0):
                 out.sendto(datagram, address)
 else:
-    asyncio.run(asyncio.wait_for(main(), 60))
+    asyncio.run(asyncio.wait_for(main(), 240))

@@ -21,7 +21,7 @@ MIB = 1 << 20
 
 
 def connect(key="tester", secret=SECRET):
-    config = Config(signature_version="s3v4", proxies={}, read_timeout=40, retries={"max_attempts": 2})
+    config = Config(signature_version="s3v4", proxies={}, read_timeout=120, retries={"max_attempts": 2})
     return boto3.client("s3", "us-east-1", endpoint_url=f"http://{ADDRESS}", config=config,
                         aws_access_key_id=key, aws_secret_access_key=secret)
 
@@ -123,7 +123,7 @@ def command_line(folder):
 def beside_strangers(bucket):
     """Requests that stall in their head or their body must give way; the node counts those that did."""
     stalled = [b"GET / HT", b"PUT /a/b HTTP/1.1\r\nContent-Length: 9\r\n\r\n"] * 64
-    strangers = [socket.create_connection(("127.0.0.1", PORT), 20) for _ in stalled]
+    strangers = [socket.create_connection(("127.0.0.1", PORT), 120) for _ in stalled]
     for stranger, request in zip(strangers, stalled):
         stranger.sendall(request)
     began = time.monotonic()
@@ -135,7 +135,7 @@ def beside_strangers(bucket):
 
 def ordinary():
     for request, status in [(b"GET / HTTP/1.1\r\n\r\n", b"403"), (b"\xff\r\n\r\n", b"400"), (b"G" * 8192, b"400")]:
-        with socket.create_connection(("127.0.0.1", PORT), 20) as stranger:
+        with socket.create_connection(("127.0.0.1", PORT), 120) as stranger:
             stranger.sendall(request)
             assert stranger.recv(99).split()[1] == status
     bucket = {"Bucket": "photos"}

@@ -10,7 +10,7 @@ use anyhow::{Context, bail, ensure};
 use xtask::deadline::Deadline;
 use xtask::{process, workspace};
 
-const INSTALLED_WITHIN: Duration = Duration::from_secs(120);
+const INSTALLED_WITHIN: Duration = Duration::from_secs(600);
 const FILES: [&str; 3] = ["package.json", "package-lock.json", "look.mjs"];
 
 /// It ends with its handle.

@@ -2,7 +2,7 @@
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::iter::repeat;
-use std::net::{Ipv4Addr, TcpListener, TcpStream, UdpSocket};
+use std::net::{Ipv4Addr, SocketAddrV4, TcpListener, TcpStream, UdpSocket};
 use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
@@ -11,6 +11,7 @@ use anyhow::{Context, ensure};
 use opentelemetry_proto::tonic::collector::trace::v1::ExportTraceServiceRequest;
 use opentelemetry_proto::tonic::trace::v1::Span;
 use prost::Message;
+use rustix::net::{self, AddressFamily, SocketType};
 
 /// Where a guest on QEMU's own network reaches this host.
 const HOST: &str = "10.0.2.2";
@@ -37,14 +38,15 @@ enum Mood {
 
 /// Of the first requests; it takes all others.
 const MOODS: [Mood; 4] = [
+    Mood::Dies,
     Mood::PutsOff("503 Service Unavailable"),
     Mood::PutsOff("429 Too Many Requests"),
     Mood::IsSlow,
-    Mood::Dies,
 ];
 /// Attempts that fail for sure: when it is away, more may.
 pub const FAILURES: u64 = 3;
-const SLOWNESS: Duration = Duration::from_secs(3);
+/// Far below the 15 s after which the kernel sends the spans again.
+const SLOWNESS: Duration = Duration::from_millis(200);
 const ABSENCE: Duration = Duration::from_secs(2);
 
 /// Takes spans by OTLP/HTTP, once it has been busy, slow and dead.
@@ -55,12 +57,17 @@ pub struct Collector {
 
 impl Collector {
     pub fn start() -> anyhow::Result<Collector> {
-        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
-        let port = listener.local_addr()?.port();
+        // A socket that does not listen keeps the port from other tests while the collector is away.
+        let reserved = net::socket(AddressFamily::INET, SocketType::STREAM, None)?;
+        net::sockopt::set_socket_reuseaddr(&reserved, true)?;
+        net::bind(&reserved, &SocketAddrV4::new(Ipv4Addr::LOCALHOST, 0))?;
+        let port = SocketAddrV4::try_from(net::getsockname(&reserved)?)?.port();
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port))?;
         let received = Arc::<Mutex<Received>>::default();
         let kept = received.clone();
         // It ends with the test.
         thread::spawn(move || {
+            let _reserved = reserved;
             let mut listener = Some(listener);
             for mood in MOODS.into_iter().chain(repeat(Mood::Takes)) {
                 let open = listener.take();
@@ -94,7 +101,7 @@ impl Collector {
 
     /// Has it been everything that a collector can be?
     pub fn has_recovered(&self) -> bool {
-        self.received.lock().unwrap().requests > MOODS.len()
+        self.received.lock().unwrap().requests >= MOODS.len()
     }
 
     /// All spans up to now; an error if a request was no valid one.
@@ -173,7 +180,7 @@ pub struct SyslogMessage {
 impl SyslogServer {
     pub fn start() -> anyhow::Result<SyslogServer> {
         let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?;
-        socket.set_read_timeout(Some(Duration::from_secs(30)))?;
+        socket.set_read_timeout(Some(Duration::from_secs(60)))?;
         Ok(SyslogServer(socket))
     }
 

@@ -8,7 +8,7 @@ use xtask::qemu::Machine;
 
 use crate::poll;
 
-const ANSWER_WITHIN: Duration = Duration::from_secs(20);
+const ANSWER_WITHIN: Duration = Duration::from_secs(60);
 
 /// Waits until every core has halted with its interrupts off, so that nothing will ever wake it.
 pub fn wait_until_halted_for_ever(

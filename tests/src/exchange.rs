@@ -13,6 +13,7 @@ use xtask::process;
 const SECTOR_BYTES: u64 = 512;
 /// The first partition of a disk that the kernel has laid out begins here.
 const FIRST_SECTOR: u64 = 2048;
+const CHUNK_BYTES: usize = 1 << 16;
 const TOOL_WITHIN: Duration = Duration::from_secs(120);
 
 /// A disk image with an exchange partition in it.
@@ -90,10 +91,18 @@ impl Exchange {
 
     /// Has a checker look at it that changes nothing and has to find nothing.
     pub fn check(&self) -> anyhow::Result<()> {
-        let mut bytes = vec![0; usize::try_from(self.bytes)?];
-        File::open(&self.image)?.read_exact_at(&mut bytes, FIRST_SECTOR * SECTOR_BYTES)?;
         let part = self.image.with_extension("part");
-        fs::write(&part, bytes)?;
+        let (image, copy) = (File::open(&self.image)?, File::create(&part)?);
+        copy.set_len(self.bytes)?;
+        // The copy is as sparse as the image, which may have gigabytes.
+        let (mut buffer, zeros) = (vec![0; CHUNK_BYTES], vec![0; CHUNK_BYTES]);
+        for at in (0..self.bytes).step_by(CHUNK_BYTES) {
+            let length = CHUNK_BYTES.min(usize::try_from(self.bytes - at)?);
+            image.read_exact_at(&mut buffer[..length], FIRST_SECTOR * SECTOR_BYTES + at)?;
+            if buffer[..length] != zeros[..length] {
+                copy.write_all_at(&buffer[..length], at)?;
+            }
+        }
         let said = run(
             "fsck.fat",
             &["-n".into(), "-v".into(), part.display().to_string()],

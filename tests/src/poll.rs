@@ -32,6 +32,11 @@ pub fn until<T>(
     }
 }
 
+/// Keeps a fault in place, such as a stopped process. No test may rely on what happens within this time.
+pub fn hold(span: Duration) {
+    std::thread::sleep(span);
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -14,8 +14,8 @@ use xtask::workspace::Scratch;
 
 use crate::poll;
 
-const ANSWER_WITHIN: Duration = Duration::from_secs(10);
-const READY_WITHIN: Duration = Duration::from_secs(60);
+const ANSWER_WITHIN: Duration = Duration::from_secs(60);
+const READY_WITHIN: Duration = Duration::from_secs(120);
 
 /// It ends with its handle.
 pub struct Prometheus {
@@ -108,7 +108,9 @@ impl Prometheus {
         let targets = self.get("/api/v1/targets")?;
         let targets = targets["activeTargets"].as_array().context("no targets")?;
         let errors = targets.iter().filter_map(|it| it["lastError"].as_str());
-        let errors = errors.filter(|error| !error.is_empty()).map(String::from);
+        // A scrape times out after its interval of a second, which a slow host can exceed.
+        let errors = errors.filter(|it| !it.is_empty() && !it.contains("deadline exceeded"));
+        let errors = errors.map(String::from);
         let log = fs::read_to_string(self.scratch.path().join("log"))?;
         let log = log
             .lines()

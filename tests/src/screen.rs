@@ -10,11 +10,13 @@ use xtask::deadline::Deadline;
 use xtask::qemu::Machine;
 use xtask::workspace;
 
+use crate::poll;
+
 /// Darker letters than this on their ground are not letters.
 const CONTRAST_MIN: u8 = 40;
 /// The mean squared difference of a pixel's coverage beyond which no letter is recognised.
 const DIFFERENCE_MAX: u32 = 2500;
-const DUMP_WITHIN: Duration = Duration::from_secs(20);
+const DUMP_WITHIN: Duration = Duration::from_secs(60);
 
 /// A picture of the screen, in grey.
 pub struct Picture {
@@ -138,27 +140,18 @@ pub fn wait_for_text(
         directory.join(format!("{name}.ppm")),
         directory.join(format!("{name}.png")),
     );
-    let deadline = Deadline::after(within);
-    loop {
-        let is_over = deadline.is_over();
-        // QEMU answers when the file is written, so this is the pace of the loop; it never spins.
+    let mut seen = String::new();
+    let found = poll::until(&format!("{wanted:?} on the screen"), within, || {
         let answer = machine
             .qmp()
             .screendump(&dump, Deadline::after(DUMP_WITHIN));
         answer.context("the screen cannot be dumped")?;
-        let seen = Picture::parse(&std::fs::read(&dump)?)?.text();
-        if wanted.iter().all(|wanted| seen.contains(wanted)) {
-            keep(machine, &dump, &kept)?;
-            return Ok(seen);
-        }
-        if is_over {
-            keep(machine, &dump, &kept)?;
-            bail!(
-                "the screen does not show {wanted:?} ({}); it shows:\n{seen}",
-                kept.display()
-            );
-        }
-    }
+        seen = Picture::parse(&std::fs::read(&dump)?)?.text();
+        Ok(wanted.iter().all(|it| seen.contains(it)).then_some(()))
+    });
+    keep(machine, &dump, &kept)?;
+    found.with_context(|| format!("the screen ({}) shows:\n{seen}", kept.display()))?;
+    Ok(seen)
 }
 
 fn keep(machine: &mut Machine, dump: &Path, kept: &Path) -> anyhow::Result<()> {

@@ -8,7 +8,7 @@ use std::time::{Duration, SystemTime};
 use anyhow::{Context, ensure};
 use xtask::deadline::Deadline;
 use xtask::process::{self, Said};
-use xtask::workspace;
+use xtask::{delegate, workspace};
 
 const BUILD_WITHIN: Duration = Duration::from_secs(10 * 60);
 
@@ -20,9 +20,9 @@ pub fn call(arguments: &[&str], input: &str, within: Duration) -> anyhow::Result
         .with_context(|| format!("xtask {arguments:?}"))
 }
 
-/// The program beside the test binaries, built when it is not there or older than its sources.
+/// The program beside the test binaries.
 ///
-/// `cargo test` builds the library for the tests and not the program; it holds no lock while tests run.
+/// `cargo xtask test` has built it. Plain `cargo test` has not, so there it is built if it is missing or stale.
 pub fn path() -> anyhow::Result<&'static Path> {
     static PATH: OnceLock<Result<PathBuf, String>> = OnceLock::new();
     let path = PATH.get_or_init(|| find_or_build().map_err(|error| format!("{error:#}")));
@@ -35,6 +35,14 @@ fn find_or_build() -> anyhow::Result<PathBuf> {
     let directory = directory.context("this test is not in cargo's target directory")?;
     let program = directory.join("xtask");
     let is_current = || changed(&program) >= newest(&workspace::root().join("xtask/src"));
+    if delegate::is_in_test_run() {
+        ensure!(
+            program.is_file(),
+            "{} is missing; `cargo xtask test` builds it",
+            program.display()
+        );
+        return Ok(program);
+    }
     if is_current() {
         return Ok(program);
     }

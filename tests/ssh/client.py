@@ -1,4 +1,4 @@
-"""Drives OpenSSH's programs against a node; tests/tests/api/ssh.rs starts it with the name of one part.
+"""Drives OpenSSH's programs against a node; tests/tests/api/interop/ssh.rs starts it with the name of one part.
 
 The working directory has the keys and the file `config`, in which the node is called `node`.
 """
@@ -20,7 +20,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from subprocess import PIPE
 
-ADDRESS, WITHIN = sys.argv[2], 50
+ADDRESS, WITHIN = sys.argv[2], 120
 SSH = ["ssh", "-F", "config"]
 
 

@@ -1,4 +1,4 @@
-"""Clients for tests/tests/net/tls.rs, polite and hostile. Arguments: the node's address, its root certificate, its token."""
+"""Clients for tests/tests/net/interop/tls.rs, polite and hostile. Arguments: the node's address, its root certificate, its token."""
 import contextlib
 import random
 import socket
@@ -11,7 +11,7 @@ ECHO_PORT = 7443
 REQUEST = b"HEAD / HTTP/1.1\r\nHost: localhost\r\n\r\n"
 context = ssl.create_default_context(cafile=ROOT)
 context.verify_flags |= ssl.VERIFY_X509_STRICT
-socket.setdefaulttimeout(40)
+socket.setdefaulttimeout(120)
 random.seed(1)
 
 

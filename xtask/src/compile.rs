@@ -11,9 +11,9 @@ use sha2::{Digest, Sha256};
 
 use crate::deadline::Deadline;
 use crate::doctor::{self, Purpose};
-use crate::outcome::{Outcome, Unusable};
+use crate::outcome::Outcome;
 use crate::toolchain::wasi::{self, Wasi};
-use crate::{process, workspace};
+use crate::{process, progress, workspace};
 
 const BUILD_WITHIN: Duration = Duration::from_secs(60 * 60);
 const COMPILE_WITHIN: Duration = Duration::from_secs(10 * 60);
@@ -45,14 +45,18 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
 
 /// Compiles a program.
 pub fn program(module: &Path, output: &Path) -> anyhow::Result<Compiled> {
-    // It is built in a third of the time without optimisation, and programs are small.
+    compile(host_compiler()?, module, output, "native")
+}
+
+/// Builds the compiler that `program` uses, if its sources have changed.
+pub fn host_compiler() -> anyhow::Result<&'static Path> {
     static COMPILER: OnceLock<PathBuf> = OnceLock::new();
-    let compiler = match COMPILER.get() {
-        Some(compiler) => compiler,
-        None => build(host_build("dev"))
-            .map(|it| COMPILER.get_or_init(|| it.join("debug/rayos-compiler")))?,
-    };
-    compile(compiler, module, output, "native")
+    if let Some(compiler) = COMPILER.get() {
+        return Ok(compiler);
+    }
+    // It is built in a third of the time without optimisation, and programs are small.
+    let target = build(host_build("dev"))?;
+    Ok(COMPILER.get_or_init(|| target.join("debug/rayos-compiler")))
 }
 
 /// Builds the compiler that nodes run.
@@ -76,16 +80,17 @@ fn host_build(profile: &str) -> Command {
 
 /// Builds the compiler if its sources have changed; answers where to find it.
 fn build(mut cargo: Command) -> anyhow::Result<PathBuf> {
+    let _alone = workspace::lock("compiler")?;
     let target = workspace::target().join("compiler");
     cargo
         .current_dir(workspace::root().join("crates/compiler"))
         .arg("--locked")
         .env("CARGO_TARGET_DIR", &target);
-    let status = process::run(&mut cargo, Deadline::after(BUILD_WITHIN))?;
-    if !status.success() {
-        let ending = process::describe(status);
-        return Err(Unusable(format!("the compiler does not build ({ending})")).into());
-    }
+    progress::run(
+        "building the compiler",
+        &mut cargo,
+        Deadline::after(BUILD_WITHIN),
+    )?;
     Ok(target)
 }
 

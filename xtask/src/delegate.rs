@@ -5,24 +5,36 @@
 use std::ffi::{OsStr, OsString};
 use std::os::unix::process::CommandExt;
 use std::process::{Command, ExitCode};
+use std::time::Duration;
 
 use anyhow::Context;
 
-use crate::workspace;
+use crate::deadline::Deadline;
+use crate::{progress, workspace};
 
-const CHECKS: &str = "xtask-checks";
+pub const LINT: &str = "xtask-lint";
+pub const SIM: &str = "rayos-sim";
+pub const VERIFY: &str = "xtask-verify";
+
+const BUILD_TIMEOUT: Duration = Duration::from_secs(60 * 60);
 
 // The other program reads them, `--help` included.
 #[derive(clap::Args, Debug)]
 #[command(disable_help_flag = true)]
 pub struct Words {
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
-    arguments: Vec<OsString>,
+    pub arguments: Vec<OsString>,
 }
 
-/// Runs a task of `xtask/checks`.
-pub fn check(task: &str, words: Words) -> anyhow::Result<ExitCode> {
-    run(CHECKS, [task.into()].into_iter().chain(words.arguments))
+/// Runs a task of `xtask/verify`.
+pub fn verify(task: &str, words: Words) -> anyhow::Result<ExitCode> {
+    run(VERIFY, [task.into()].into_iter().chain(words.arguments))
+}
+
+/// Whether the test runner started this process. The workspace's programs are built by then, and must not be
+/// replaced while other tests use them.
+pub fn is_in_test_run() -> bool {
+    std::env::var_os("NEXTEST").is_some()
 }
 
 /// Builds the program and replaces this process with it; returns only if that fails.
@@ -30,23 +42,19 @@ pub fn run(
     package: &str,
     words: impl IntoIterator<Item: AsRef<OsStr>>,
 ) -> anyhow::Result<ExitCode> {
-    let error = cargo("run", package).arg("--").args(words).exec();
-    Err(error).context("cannot start cargo")
+    if !is_in_test_run() {
+        prepare(package)?;
+    }
+    let program = workspace::target().join("debug").join(package);
+    let error = Command::new(&program).args(words).exec();
+    Err(error).with_context(|| format!("cannot start {}", program.display()))
 }
 
-/// Builds `xtask/checks` ahead of callers that have a deadline.
-pub fn prepare() -> anyhow::Result<()> {
-    let status = cargo("build", CHECKS)
-        .status()
-        .context("cannot start cargo")?;
-    anyhow::ensure!(status.success(), "{CHECKS} does not build");
-    Ok(())
-}
-
-fn cargo(verb: &str, package: &str) -> Command {
-    let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-    cargo
-        .args([verb, "--quiet", "--package", package, "--manifest-path"])
-        .arg(workspace::root().join("Cargo.toml"));
-    cargo
+/// Builds the program of a package.
+pub fn prepare(package: &str) -> anyhow::Result<()> {
+    let mut cargo = workspace::cargo();
+    cargo.args(["build", "--package", package, "--target-dir"]);
+    cargo.arg(workspace::target());
+    let label = format!("building {package}");
+    progress::run(&label, &mut cargo, Deadline::after(BUILD_TIMEOUT))
 }

@@ -13,6 +13,9 @@ use crate::run;
 use crate::session::{Failure, Session};
 use crate::shape_options::ShapeOptions;
 
+/// For QEMU to start; `--timeout` applies to the kernel.
+const START_WITHIN: Duration = Duration::from_secs(60);
+
 /// Boot, run shell commands and print their output
 #[derive(clap::Args, Debug)]
 pub struct Options {
@@ -40,9 +43,9 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
     };
     let shape = options.shape.equipped_shape()?.setting(shell);
     let within = Duration::from_secs(options.timeout);
-    let outcome = match Session::start(&shape, within) {
+    let outcome = match Session::start(&shape, START_WITHIN) {
         Ok(mut session) => {
-            equip(&mut session, &shape, options.shape.verbose, within)?;
+            equip(&mut session, &shape, options.shape.verbose)?;
             run_all(&mut session, &options.commands, within)
                 .unwrap_or_else(|failure| explain(&failure, Some(session.serial_log())))
         }
@@ -52,16 +55,11 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
 }
 
 /// Opens the ports that lead to the machine. Only who asks is told: the answers alone are printed.
-fn equip(
-    session: &mut Session,
-    shape: &Shape,
-    is_verbose: bool,
-    within: Duration,
-) -> anyhow::Result<()> {
+fn equip(session: &mut Session, shape: &Shape, is_verbose: bool) -> anyhow::Result<()> {
     let Some(machine) = session.machine() else {
         return Ok(());
     };
-    let forwards = forward::open(machine, shape, Deadline::after(within))?;
+    let forwards = forward::open(machine, shape, Deadline::after(START_WITHIN))?;
     if is_verbose {
         run::explain(machine, shape);
         forwards

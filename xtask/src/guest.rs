@@ -2,7 +2,7 @@
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
-use std::process::{Command, ExitCode};
+use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
@@ -11,11 +11,12 @@ use crate::deadline::Deadline;
 use crate::kernel::Build;
 use crate::linux::{self, BUSYBOX, GRAPHICS_MODULES, GUEST_MODULES, Guest};
 use crate::outcome::Outcome;
-use crate::qemu::devices::{Device, Role};
+use crate::qemu::devices::{Backend, Device, HARDWARE_ADDRESS, Role};
 use crate::qemu::{Boot, Shape};
+use crate::serve_once::serve_once;
 use crate::session::Session;
 use crate::workspace::{self, Scratch};
-use crate::{cluster, process, toolchain};
+use crate::{cluster, progress, toolchain};
 
 pub const KERNEL: &str = "vmlinuz";
 pub const RAM_DISK: &str = "initrd";
@@ -139,18 +140,20 @@ fn make_ram_disk(version: &str, modules: &[&str]) -> anyhow::Result<PathBuf> {
     linux::pack(scratch.path(), "initramfs-guest")
 }
 
-fn build_program() -> anyhow::Result<PathBuf> {
+/// Builds the small guest, if its sources have changed.
+pub fn build_program() -> anyhow::Result<PathBuf> {
     let toolchain::Search::Found(toolchain) = toolchain::search() else {
         bail!("no compiler for bare metal; run `cargo xtask doctor --install`");
     };
     let mut cargo = toolchain.cargo("build");
     cargo
         .current_dir(workspace::root().join("crates/guest"))
-        .args(["--quiet", "--locked", "--release"]);
-    ensure!(
-        process::run(&mut cargo, Deadline::after(WITHIN))?.success(),
-        "the guest program does not build"
-    );
+        .args(["--locked", "--release"]);
+    progress::run(
+        "building the small guest",
+        &mut cargo,
+        Deadline::after(WITHIN),
+    )?;
     Ok(workspace::target()
         .join(toolchain::TARGET)
         .join("release/rayos-guest"))
@@ -167,28 +170,29 @@ pub fn make_disk(
     let mut shape = Shape::new(Boot::Pvh)
         .cores(1)
         // A machine outside of a cluster would found a store of its own on the disk.
-        .setting("node=1 cluster-key=only-for-formatting")
+        .setting("node=1 cluster-key=only-for-formatting ip=10.0.2.15/24")
+        .virtio(Device::network("net0", Backend::User, HARDWARE_ADDRESS))
         .virtio(Device::new("disk0", Role::Disk(image.into())));
     shape.build = build;
     let mut session = Session::boot(&shape)?;
     cluster::lay_out(&mut session)?;
-    for command in [&["ls"], commands, &["poweroff"]].concat() {
-        let answer = session.run(command)?;
+    let mut run = |command: &str| {
+        let answer = session.run_within(command, WITHIN)?;
         ensure!(answer.ok, "{command}: {}", answer.output);
+        Ok(())
+    };
+    run("ls")?;
+    for name in [KERNEL, RAM_DISK] {
+        let path = directory.join(name);
+        let bytes = fs::read(&path).with_context(|| format!("cannot read {}", path.display()))?;
+        let (port, _) = serve_once(bytes)?;
+        run(&format!("net fetch http://10.0.2.2:{port}/ -o {name}"))?;
     }
+    commands
+        .iter()
+        .copied()
+        .chain(["poweroff"])
+        .try_for_each(run)?;
     session.wait_for_end(WITHIN)?;
-    let mut copy =
-        Command::new(process::find_program("mcopy").context("mcopy is missing; install mtools")?);
-    copy.env("MTOOLS_SKIP_CHECK", "1")
-        .arg("-i")
-        .arg(format!("{}@@1M", image.display()));
-    copy.args([KERNEL, RAM_DISK].map(|name| directory.join(name)))
-        .arg("::");
-    let said = process::ask(&mut copy, Deadline::after(WITHIN))?;
-    ensure!(
-        said.success,
-        "cannot copy the guest's files: {}",
-        said.stderr.trim()
-    );
     Ok(())
 }

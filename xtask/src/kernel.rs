@@ -11,7 +11,7 @@ use anyhow::{Context, bail};
 use crate::deadline::Deadline;
 use crate::doctor::{self, Purpose};
 use crate::outcome::{Outcome, Unusable};
-use crate::process;
+use crate::progress;
 use crate::symbols;
 use crate::toolchain::{self, Search};
 use crate::workspace;
@@ -37,10 +37,12 @@ const SOURCES: &[&str] = &[
 /// How the kernel is compiled; the names are those of cargo's profiles.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Build {
-    /// As it is tested, measured and flashed.
+    /// Optimised: for images, benchmarks and `test --interop`.
     Release,
-    /// Within seconds after a change, for whoever tries it out.
+    /// Rebuilt within seconds after a change: for `run`, `exec` and `test`.
     Quick,
+    /// As `Quick`, with full debug information.
+    Gdb,
 }
 
 impl Build {
@@ -48,6 +50,7 @@ impl Build {
         match self {
             Build::Release => "release",
             Build::Quick => "quick",
+            Build::Gdb => "gdb",
         }
     }
 
@@ -163,12 +166,7 @@ fn run_cargo(build: Build, is_own: bool) -> anyhow::Result<()> {
         let mut cargo = toolchain.cargo("clean");
         cargo.args(["--quiet", "--package", "rayos-kernel"]);
         cargo.args(["--profile", build.name()]);
-        let status = process::run(&mut cargo, Deadline::after(BUILD_WITHIN))?;
-        anyhow::ensure!(
-            status.success(),
-            "cargo clean: {}",
-            process::describe(status)
-        );
+        progress::run("cleaning", &mut cargo, Deadline::after(BUILD_WITHIN))?;
     }
     let mut cargo = toolchain.cargo("build");
     cargo.args(["--package", "rayos-kernel", "--bin", "rayos"]);
@@ -176,15 +174,11 @@ fn run_cargo(build: Build, is_own: bool) -> anyhow::Result<()> {
     if let Some(commit) = commit() {
         cargo.env("RAYOS_COMMIT", commit);
     }
-    // Cargo shows its progress on stderr, so the output of `exec` stays exactly the kernel's.
-    let status = process::run(&mut cargo, Deadline::after(BUILD_WITHIN))?;
-    if !status.success() {
-        bail!(
-            "the kernel does not build ({} with rustc {})",
-            process::describe(status),
-            toolchain.version
-        );
-    }
+    progress::run(
+        "building the kernel",
+        &mut cargo,
+        Deadline::after(BUILD_WITHIN),
+    )?;
     // A backtrace in the kernel names functions and lines only with these.
     symbols::embed(&build.elf())?;
     Ok(())
@@ -208,10 +202,8 @@ fn commit() -> Option<String> {
 
 /// The fingerprints of everything that the kernel is built from.
 fn fingerprint_of_sources() -> String {
-    let mut files = Vec::new();
-    for source in SOURCES {
-        list_files(&workspace::root().join(source), &mut files);
-    }
+    let sources = SOURCES.iter().map(|it| workspace::root().join(it));
+    let mut files: Vec<_> = sources.flat_map(|it| workspace::files_below(&it)).collect();
     files.sort();
     files.iter().map(|file| fingerprint(file)).collect()
 }
@@ -226,15 +218,6 @@ fn fingerprint(file: &Path) -> String {
         (data.len(), changed.unwrap_or_default().as_nanos())
     });
     format!("{} {size} {changed_ns}\n", file.display())
-}
-
-fn list_files(path: &Path, files: &mut Vec<PathBuf>) {
-    match fs::read_dir(path) {
-        Ok(entries) => entries
-            .flatten()
-            .for_each(|entry| list_files(&entry.path(), files)),
-        Err(_) => files.push(path.to_path_buf()),
-    }
 }
 
 #[cfg(test)]
@@ -281,8 +264,7 @@ mod tests {
         fs::create_dir_all(scratch.path().join("a/b")).unwrap();
         fs::write(scratch.path().join("a/b/c"), "").unwrap();
         fs::write(scratch.path().join("d"), "").unwrap();
-        let mut files = Vec::new();
-        list_files(scratch.path(), &mut files);
+        let mut files = workspace::files_below(scratch.path());
         files.sort();
         assert_eq!(
             files,

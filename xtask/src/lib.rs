@@ -21,6 +21,7 @@ pub mod migratable;
 pub mod namespace;
 pub mod outcome;
 pub mod process;
+pub mod progress;
 pub mod qemu;
 pub mod run;
 pub mod serve_once;

@@ -51,7 +51,7 @@ enum Task {
 fn main() -> ExitCode {
     let result = match CommandLine::parse().task {
         Task::Test(options) => suite::command(&options),
-        Task::Lint(words) => delegate::check("lint", words),
+        Task::Lint(words) => delegate::run(delegate::LINT, words.arguments),
         Task::Bench(options) => bench::command(&options),
         Task::Doctor(options) => doctor::command(&options),
         Task::Run(options) => run::command(&options),
@@ -68,9 +68,9 @@ fn main() -> ExitCode {
         Task::Image(options) => image::command(&options),
         Task::Update(options) => image::update::command(&options),
         Task::Kernel(options) => kernel::command(&options),
-        Task::Audit(words) => delegate::check("audit", words),
+        Task::Audit(words) => delegate::verify("audit", words),
         Task::Guest(options) => guest::command(&options),
-        Task::Bft(words) => delegate::check("bft", words),
+        Task::Bft(words) => delegate::verify("bft", words),
     };
     outcome::exit_code(result)
 }

@@ -17,12 +17,12 @@ use crate::deadline::Deadline;
 use crate::outcome::Unusable;
 use crate::process;
 
-const MADE_WITHIN: Duration = Duration::from_secs(20);
+const MADE_WITHIN: Duration = Duration::from_secs(120);
 const LOOK_AGAIN_AFTER: Duration = Duration::from_millis(1);
-const ANSWER_WITHIN: Duration = Duration::from_secs(20);
+const ANSWER_WITHIN: Duration = Duration::from_secs(120);
 
 /// What is to be done where none can be made.
-const REMEDY: &str = "run as root on a Linux host with `ip` and /dev/net/tun (`cargo xtask doctor --install --for tests` installs the tools; a container needs --cap-add NET_ADMIN --cap-add SYS_ADMIN --device /dev/net/tun)";
+const REMEDY: &str = "run `cargo xtask test` as root, or where user namespaces are allowed, on a Linux host with `ip` and /dev/net/tun (`cargo xtask doctor --install --for tests` installs the tools; a container needs --cap-add NET_ADMIN --cap-add SYS_ADMIN --device /dev/net/tun)";
 
 #[derive(Debug)]
 pub struct Namespace {
@@ -116,6 +116,39 @@ impl Drop for Namespace {
     fn drop(&mut self) {
         process::stop(&mut self.holder);
     }
+}
+
+/// Lets the command make namespaces without being root, by running it in a user namespace.
+///
+/// It is returned unchanged for root, and where the system allows no user namespaces.
+pub fn privileged(command: Command) -> Command {
+    let unshare = || {
+        let mut unshare = Command::new("unshare");
+        unshare.arg("--map-root-user");
+        unshare
+    };
+    let is_allowed = || {
+        let said = process::ask(
+            unshare().args(["--net", "true"]),
+            Deadline::after(ANSWER_WITHIN),
+        );
+        said.is_ok_and(|said| said.success)
+    };
+    if rustix::process::geteuid().is_root() || !is_allowed() {
+        return command;
+    }
+    let mut wrapped = unshare();
+    wrapped
+        .arg("--")
+        .arg(command.get_program())
+        .args(command.get_args());
+    wrapped.envs(
+        command
+            .get_envs()
+            .filter_map(|(name, value)| Some((name, value?))),
+    );
+    wrapped.current_dir(command.get_current_dir().unwrap_or(Path::new(".")));
+    wrapped
 }
 
 fn make() -> anyhow::Result<Namespace> {

@@ -57,7 +57,7 @@ pub struct ShapeOptions {
     #[arg(long, value_name = "DIR", requires = "tpm")]
     pub tpm_state: Option<PathBuf>,
 
-    /// Boot the optimised kernel, as tests and benchmarks do
+    /// Boot the optimised kernel, as images and benchmarks do
     #[arg(long)]
     pub release: bool,
 

@@ -43,5 +43,5 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
         World::Schedule { file } => ["schedule"].into_iter().chain(file.as_deref()).collect(),
         World::Operations => vec!["operations"],
     };
-    delegate::run("rayos-sim", words)
+    delegate::run(delegate::SIM, words)
 }

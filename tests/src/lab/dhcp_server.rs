@@ -14,7 +14,7 @@ use super::{BRIDGE, HOST, Lab};
 pub const FIRST: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 50);
 pub const LAST: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 99);
 
-const READY_WITHIN: Duration = Duration::from_secs(20);
+const READY_WITHIN: Duration = Duration::from_secs(60);
 
 /// A running server and the file in which it keeps its leases.
 #[derive(Debug)]
@@ -35,10 +35,13 @@ impl DhcpServer {
             "--log-dhcp",
             "--log-queries",
             "--user=root",
-            "--group=root",
+            // It cannot change its groups in a user namespace.
+            "--group=",
             "--pid-file=",
             "--no-resolv",
             "--no-hosts",
+            // Otherwise it pings each address for three seconds before it offers it.
+            "--no-ping",
             "--bind-interfaces",
             "--address=/example.test/192.0.2.7",
             "--address=/example.test/2001:db8::7",

@@ -8,12 +8,13 @@ use serde_json::Value;
 use xtask::qemu::Shape;
 use xtask::session::Session;
 
-use super::{GUEST, HOST, Lab, PREFIX};
+use super::{GUEST, HOST, Lab, PREFIX, host};
 use crate::poll;
 use crate::report::{self, Report};
 
 const COMMAND_WITHIN: Duration = Duration::from_secs(90);
 const LAID_OUT_WITHIN: Duration = Duration::from_secs(60);
+const PING_INTERVAL: Duration = Duration::from_millis(200);
 
 pub struct Guest {
     pub session: Session,
@@ -118,15 +119,10 @@ impl Guest {
 
     /// Waits until the laboratory reaches the machine.
     pub fn expect_reachable(&self, lab: &Lab, address: IpAddr) -> anyhow::Result<()> {
-        let text = address.to_string();
-        poll::until(
-            &format!("an echo of {text}"),
-            Duration::from_secs(60),
-            || {
-                let words = ["ping", "-c", "1", "-W", "1", &text];
-                Ok(lab.tool("busybox", &words)?.success.then_some(()))
-            },
-        )
+        let what = format!("an echo reply from {address}");
+        poll::until(&what, Duration::from_secs(60), || {
+            Ok(host::ping(lab, address, 56, PING_INTERVAL).ok())
+        })
     }
 }
 

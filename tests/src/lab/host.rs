@@ -1,14 +1,17 @@
 //! The host's side of transfers: plain sockets of Linux inside the laboratory.
 
 use std::io::{Read, Write};
-use std::net::{IpAddr, Shutdown, SocketAddr, TcpStream};
+use std::net::{IpAddr, Ipv4Addr, Shutdown, SocketAddr, SocketAddrV4, TcpStream, UdpSocket};
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use rayos_kernel::base::service::Service;
+use rayos_kernel::net::checksum::checksum;
 use rayos_kernel::net::services::{Pattern, StreamSum};
+use rustix::io::Errno;
+use rustix::net::{AddressFamily, SocketType, ipproto};
 
-use super::Lab;
+use super::{GUEST, Lab};
 
 const CONNECT_WITHIN: Duration = Duration::from_secs(60);
 /// A retransmission after several losses may take long; nothing at all for so long is a failure.
@@ -16,22 +19,61 @@ const SILENCE_MAX: Duration = Duration::from_secs(120);
 const BUFFER_BYTES: usize = 64 * 1024;
 
 pub fn connect(lab: &Lab, address: IpAddr, port: u16) -> anyhow::Result<TcpStream> {
-    connect_within(lab, address, port, CONNECT_WITHIN)
-}
-
-pub fn connect_within(
-    lab: &Lab,
-    address: IpAddr,
-    port: u16,
-    within: Duration,
-) -> anyhow::Result<TcpStream> {
     lab.within(|| {
-        let stream = TcpStream::connect_timeout(&SocketAddr::new(address, port), within)
+        let stream = TcpStream::connect_timeout(&SocketAddr::new(address, port), CONNECT_WITHIN)
             .with_context(|| format!("{address} port {port}"))?;
         stream.set_read_timeout(Some(SILENCE_MAX))?;
         stream.set_write_timeout(Some(SILENCE_MAX))?;
         Ok(stream)
     })
+}
+
+/// Sends a SYN to the machine and returns without waiting. `peer_addr` succeeds once the connection is established.
+pub fn start_connect(lab: &Lab, source: Ipv4Addr, port: u16) -> anyhow::Result<TcpStream> {
+    lab.within(|| {
+        let socket = rustix::net::socket(AddressFamily::INET, SocketType::STREAM, None)?;
+        let stream = TcpStream::from(socket);
+        stream.set_nonblocking(true)?;
+        rustix::net::bind(&stream, &SocketAddrV4::new(source, 0))?;
+        match rustix::net::connect(&stream, &SocketAddrV4::new(GUEST, port)) {
+            Ok(()) | Err(Errno::INPROGRESS | Errno::CONNREFUSED) => Ok(stream),
+            Err(error) => Err(error.into()),
+        }
+    })
+}
+
+/// Sends one ICMP echo request with `size` bytes of data, and waits for a reply with the same data.
+pub fn ping(lab: &Lab, address: IpAddr, size: usize, timeout: Duration) -> anyhow::Result<()> {
+    // A raw socket receives the IP header only with IPv4.
+    let (family, protocol, request_type, reply_type, header_size) = match address {
+        IpAddr::V4(_) => (AddressFamily::INET, ipproto::ICMP, 8, 0, 20),
+        IpAddr::V6(_) => (AddressFamily::INET6, ipproto::ICMPV6, 128, 129, 0),
+    };
+    let mut request = vec![request_type, 0, 0, 0, 0, 1, 0, 1];
+    request.extend((0..size).map(|index| index as u8));
+    // Linux overwrites the checksum of ICMPv6.
+    let sum = checksum(&request);
+    request[2..4].copy_from_slice(&sum.to_be_bytes());
+    let socket = lab.within(|| {
+        Ok(rustix::net::socket(
+            family,
+            SocketType::RAW,
+            Some(protocol),
+        )?)
+    })?;
+    let socket = UdpSocket::from(socket);
+    socket.set_read_timeout(Some(timeout))?;
+    socket.connect((address, 0))?;
+    socket.send(&request)?;
+    let mut buffer = vec![0; BUFFER_BYTES];
+    loop {
+        let length = socket.recv(&mut buffer).context("no echo reply")?;
+        let reply = &buffer[header_size..length];
+        let is_intact = address.is_ipv6() || checksum(reply) == 0;
+        if is_intact && reply[0] == reply_type && reply[4..] == request[4..] {
+            return Ok(());
+        }
+    }
 }
 
 /// Sends so many bytes of the pattern to the discard service and returns their sum, once the machine has read all.

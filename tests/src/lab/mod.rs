@@ -34,8 +34,8 @@ pub const PREFIX_V6: u8 = 64;
 /// The interface that servers listen on.
 pub const BRIDGE: &str = "bridge0";
 const TAP: &str = "tap0";
-/// Beside the longest wait of a tool itself.
-const TOOL_WITHIN: Duration = Duration::from_secs(60);
+/// Longer than the timeouts of the tools themselves.
+const TOOL_WITHIN: Duration = Duration::from_secs(300);
 
 #[derive(Debug)]
 pub struct Lab {
@@ -129,4 +129,16 @@ impl Lab {
     ) -> anyhow::Result<T> {
         self.namespace.within(work)?
     }
+}
+
+/// Runs a line in the scratch directory; `$tests` is the directory of this package.
+pub fn shell(lab: &Lab, line: &str) -> anyhow::Result<String> {
+    let files = lab.scratch().path().display();
+    lab.run(
+        "sh",
+        &[
+            "-ec",
+            &format!("tests=$PWD; cd '{files}'; export no_proxy='*'; exec 2>&1; {line}"),
+        ],
+    )
 }

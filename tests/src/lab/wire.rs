@@ -20,7 +20,7 @@ const FRAME_BYTES_MAX: usize = 1 << 16;
 /// How long a thread sleeps at most before it looks whether it is to end.
 const SLEEP_MAX: Duration = Duration::from_millis(20);
 /// A side that takes nothing for so long has lost the frame.
-const SEND_WITHIN: Duration = Duration::from_secs(1);
+const SEND_WITHIN: Duration = Duration::from_secs(60);
 
 /// What happens to frames, in frames of a thousand; each way alike.
 #[derive(Clone, Copy, Debug, Default)]
@@ -248,6 +248,7 @@ impl Way {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use xtask::deadline::Deadline;
     use xtask::workspace::Scratch;
 
     const FRAMES: usize = 400;
@@ -258,9 +259,7 @@ mod tests {
         let wire = Wire::new(scratch.path(), impairments).unwrap();
         let host = UnixDatagram::bind(scratch.path().join("qemu-host")).unwrap();
         let guest = UnixDatagram::bind(scratch.path().join("qemu-guest")).unwrap();
-        guest
-            .set_read_timeout(Some(Duration::from_millis(400)))
-            .unwrap();
+        guest.set_nonblocking(true).unwrap();
         let sender = std::thread::spawn({
             let wire_end = scratch.path().join("wire-host");
             move || {
@@ -271,11 +270,23 @@ mod tests {
         });
         let mut heard = Vec::new();
         let mut frame = [0; 2];
-        while guest.recv(&mut frame).is_ok() {
-            heard.push(u16::from_be_bytes(frame));
+        let mut receive = || {
+            while guest.recv(&mut frame).is_ok() {
+                heard.push(u16::from_be_bytes(frame));
+            }
+            heard.len()
+        };
+        let counters = wire.counters.clone();
+        let count = |counter: &AtomicU64| counter.load(Ordering::Relaxed) as usize;
+        let deadline = Deadline::after(SEND_WITHIN);
+        while receive() + count(&counters.lost) < FRAMES + count(&counters.doubled) {
+            assert!(!deadline.is_over(), "frames are missing: {counters:?}");
+            std::thread::yield_now();
         }
         sender.join().unwrap();
-        (heard, wire.counters.clone())
+        drop(wire);
+        receive();
+        (heard, counters)
     }
 
     #[test]

@@ -4,17 +4,45 @@ pub mod diary;
 pub mod stand_in;
 pub mod tampering;
 
+use std::io::{Read, Write};
+use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
+use xtask::attest::bank::hex;
 use xtask::deadline::Deadline;
 use xtask::process::{self, Said};
 use xtask::qemu::Swtpm;
 use xtask::workspace::Scratch;
 
 const TOOL_WITHIN: Duration = Duration::from_secs(60);
+
+/// Sets the password of the owner hierarchy, as `tpm2_changeauth -c o` does (TPM 2.0 Part 3, 24.8 and 9.4).
+pub fn set_owner_password(state: &Path, password: &str) -> anyhow::Result<()> {
+    const HIERARCHY_CHANGE_AUTH: u32 = 0x129;
+    const SHUTDOWN: u32 = 0x145;
+    const OWNER: &[u8] = b"\x40\0\0\x01";
+    /// Size, `TPM_RS_PW`, no nonce, no attributes, and the old password, which is empty.
+    const PASSWORD_SESSION: &[u8] = b"\0\0\0\x09\x40\0\0\x09\0\0\0\0\0";
+    let swtpm = Swtpm::for_tools(state, None)?;
+    let length = u16::try_from(password.len())?.to_be_bytes();
+    let body = [OWNER, PASSWORD_SESSION, &length, password.as_bytes()].concat();
+    execute(&swtpm, 0x8002, HIERARCHY_CHANGE_AUTH, &body)?;
+    execute(&swtpm, 0x8001, SHUTDOWN, &[0, 0])
+}
+
+fn execute(swtpm: &Swtpm, tag: u16, code: u32, body: &[u8]) -> anyhow::Result<()> {
+    let mut stream = UnixStream::connect(swtpm.commands().context("it is for a machine")?)?;
+    stream.set_read_timeout(Some(TOOL_WITHIN))?;
+    let mut header = [0; 10];
+    let size = u32::try_from(header.len() + body.len())?.to_be_bytes();
+    stream.write_all(&[&tag.to_be_bytes()[..], &size, &code.to_be_bytes(), body].concat())?;
+    stream.read_exact(&mut header)?;
+    ensure!(header[6..] == [0; 4], "command {code:#x}: {}", hex(&header));
+    Ok(())
+}
 
 /// tpm2-tools on a TPM that no machine uses meanwhile.
 pub struct Tools {

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
-use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
@@ -19,8 +18,6 @@ use xtask::qemu::{Boot, Display, Shape, forward};
 
 const TOKEN: &str = "correct-horse-battery";
 const WITHIN: Duration = Duration::from_secs(60);
-/// A head may take 10 s, and the answer to one that took longer a moment.
-const CUT_WITHIN: Duration = Duration::from_secs(20);
 const SLOW_CLIENTS: usize = 8;
 
 /// A machine on QEMU's network, and the port of this host that leads to its port 80.
@@ -244,8 +241,7 @@ fn without_a_token_nobody_changes_anything_but_prometheus_reads_all() {
     let settings = [collector.setting(), syslog.setting().unwrap()].join(" ");
     let mut served = Served::boot(&settings).unwrap();
     prometheus_reads(&served).unwrap();
-    a_collector_gets_whole_traces(&served, &collector).unwrap();
-    a_collector_misses_nothing(&mut served, &collector).unwrap();
+    a_collector_gets_whole_traces(&mut served, &collector).unwrap();
     a_syslog_server_gets_the_log(&syslog).unwrap();
     pprof_gets_bytes(&mut served).unwrap();
     let headers = format!("Authorization: Bearer {TOKEN}\r\n");
@@ -259,40 +255,27 @@ fn without_a_token_nobody_changes_anything_but_prometheus_reads_all() {
     assert_eq!(answer.status, 403, "{}", answer.body);
 }
 
-/// Both formats of `/metrics` are there, and the tool of Prometheus has nothing to say against one.
+/// Both formats of `/metrics` are there.
 fn prometheus_reads(served: &Served) -> anyhow::Result<()> {
     let open = served.get("/metrics")?;
     ensure!(open.status == 200 && open.head.contains("application/openmetrics-text"));
     ensure!(open.body.ends_with("\n# EOF\n"), "{}", open.body);
     let plain = served.request("GET /metrics", "Accept: text/plain\r\n", "")?;
-    let mut promtool = Command::new("promtool")
-        .args(["check", "metrics"])
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .spawn()
-        .context("promtool cannot be run; see cargo xtask doctor")?;
-    let mut input = promtool.stdin.take().context("no way to promtool")?;
-    input.write_all(plain.body.as_bytes())?;
-    drop(input);
-    let said = promtool.wait_with_output()?;
-    let text = String::from_utf8_lossy(&[said.stdout, said.stderr].concat()).into_owned();
-    ensure!(said.status.success() && text.is_empty(), "{text}");
+    ensure!(plain.status == 200 && plain.head.contains("text/plain"));
     Ok(())
 }
 
 /// Each request is a span of the trace that the client has begun, and each parent is there.
-fn a_collector_gets_whole_traces(served: &Served, collector: &Collector) -> anyhow::Result<()> {
+fn a_collector_gets_whole_traces(served: &mut Served, collector: &Collector) -> anyhow::Result<()> {
     const TRACE: u128 = 0x4bf9_2f35_77b3_4da6_a3ce_929d_0e0e_4736;
     const CLIENT: u64 = 0x00f0_67aa_0ba9_02b7;
     let header = format!("traceparent: 00-{TRACE:032x}-{CLIENT:016x}-01\r\n");
     let answer = served.request("GET /api/v1/uptime", &header, "")?;
     ensure!(answer.status == 200, "{}", answer.body);
-    let spans = poll::until("spans at the collector", WITHIN, || {
-        let mut spans = collector.spans()?;
-        spans.retain(|span| span.trace_id == TRACE.to_be_bytes());
-        Ok((!spans.is_empty()).then_some(spans))
-    })?;
+    a_collector_misses_nothing(served, collector)?;
+    let mut spans = collector.spans()?;
+    spans.retain(|span| span.trace_id == TRACE.to_be_bytes());
+    ensure!(!spans.is_empty(), "the client's trace is missing");
     for span in &spans {
         let parent = &span.parent_span_id;
         let is_known =
@@ -306,7 +289,10 @@ fn a_collector_gets_whole_traces(served: &Served, collector: &Collector) -> anyh
 fn a_collector_misses_nothing(served: &mut Served, collector: &Collector) -> anyhow::Result<()> {
     served.guest.ask("trace sampling 100")?;
     poll::until("a collector that has recovered", WITHIN, || {
-        served.get("/api/v1/uptime")?;
+        // The kernel sends a full batch at once, and a smaller one only after 5 s.
+        for _ in 0..4 {
+            served.get("/api/v1/uptime")?;
+        }
         Ok(collector.has_recovered().then_some(()))
     })?;
     served.guest.ask("trace sampling 0")?;
@@ -388,7 +374,7 @@ fn slow_clients_are_cut_off_while_others_are_served_and_nothing_leaks() {
     }
     pipelines(&served).unwrap();
     let mut cut = 0;
-    poll::until("the slow ones cut off", CUT_WITHIN, || {
+    poll::until("the slow ones cut off", WITHIN, || {
         let mut rest = Vec::new();
         for mut stream in slow.drain(..) {
             match said(&mut stream)? {
@@ -467,4 +453,34 @@ fn pipelines(served: &Served) -> anyhow::Result<()> {
     }
     ensure!(rest.contains("<svg "), "{rest}");
     Ok(())
+}
+
+mod interop {
+    use std::process::Command;
+
+    use xtask::process;
+    use xtask::workspace::Scratch;
+
+    use super::*;
+
+    #[test]
+    fn promtool_accepts_the_metrics() -> anyhow::Result<()> {
+        // With exporters, whose metrics are checked, too.
+        let served = Served::boot("otlp=http://10.0.2.2:9 syslog=10.0.2.2:9")?;
+        let plain = served.request("GET /metrics", "Accept: text/plain\r\n", "")?;
+        let scratch = Scratch::new()?;
+        std::fs::write(scratch.path().join("metrics"), &plain.body)?;
+        let mut promtool = Command::new("sh");
+        promtool.args(["-c", "promtool check metrics <metrics"]);
+        let said = process::ask(
+            promtool.current_dir(scratch.path()),
+            Deadline::after(WITHIN),
+        )?;
+        let text = said.stdout + &said.stderr;
+        ensure!(
+            plain.status == 200 && said.success && text.is_empty(),
+            "{text}"
+        );
+        Ok(())
+    }
 }

@@ -1,4 +1,5 @@
 //! The HTTP API and the SSH server.
 
 mod http;
+mod interop;
 mod ssh;

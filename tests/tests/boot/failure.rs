@@ -9,10 +9,10 @@ use xtask::deadline::Deadline;
 use xtask::qemu::{Boot, Machine, Shape};
 use xtask::session::{Failure, Session};
 
-const REPORT_WITHIN: Duration = Duration::from_secs(30);
-/// The watchdog has a patience of its own, and time passes slowly on a busy host.
-const HANG_WITHIN: Duration = Duration::from_secs(60);
-const END_WITHIN: Duration = Duration::from_secs(30);
+const REPORT_WITHIN: Duration = Duration::from_secs(60);
+const END_WITHIN: Duration = Duration::from_secs(60);
+/// An instruction takes 64 ns on the machine's clock, so the watchdog's timeout costs little real time.
+const FAST_CLOCK: [&str; 2] = ["-icount", "shift=6,sleep=on"];
 
 fn shape(cores: u32) -> Shape {
     Shape::new(Boot::Pvh).cores(cores).setting("debug=1")
@@ -20,15 +20,13 @@ fn shape(cores: u32) -> Shape {
 
 /// Breaks a kernel, and returns what it reports and the session that it ended.
 fn break_by(shape: &Shape, command: &str) -> anyhow::Result<(PanicReport, Session)> {
-    let mut session = Session::boot(shape)?;
+    let mut session = match command {
+        "debug hang" => Session::boot(&shape.clone().device(&FAST_CLOCK))?,
+        _ => Session::boot(shape)?,
+    };
     let answer = session.run(command)?;
     ensure!(answer.ok, "{command} is refused: {}", answer.output);
-    let within = if command == "debug hang" {
-        HANG_WITHIN
-    } else {
-        REPORT_WITHIN
-    };
-    let report = PanicReport::wait(&mut session, within)?;
+    let report = PanicReport::wait(&mut session, REPORT_WITHIN)?;
     Ok((report, session))
 }
 
@@ -128,24 +126,20 @@ fn a_stack_overflow_names_the_stack_and_the_function_that_used_it_up() {
     assert!(report.text().contains("repeated "), "{}", report.text());
 }
 
-fn is_caught_hanging(cores: u32) -> anyhow::Result<()> {
-    let (report, _session) = break_by(&shape(cores), "debug hang")?;
+/// Checks the report of `debug hang`. `sched::pause` has the case of a single core.
+pub fn names_the_hang(report: &PanicReport) -> anyhow::Result<()> {
     let reason = report.reason()?;
     ensure!(reason.contains("the control loop hangs"), "{reason}");
-    is_worth_reading(&report)?;
+    is_worth_reading(report)?;
     report.frame_of("rayos_kernel::failure::hang")?;
-    stands_on(&report, "rayos_kernel::failure::provoke", "hang()")?;
-    stands_on(&report, "rayos_kernel::boot::control::run", ".tick()")
-}
-
-#[test]
-fn a_hang_is_caught_and_named_on_the_only_core() {
-    is_caught_hanging(1).unwrap();
+    stands_on(report, "rayos_kernel::failure::provoke", "hang()")?;
+    stands_on(report, "rayos_kernel::boot::control::run", ".tick()")
 }
 
 #[test]
 fn a_hang_is_caught_and_named_from_another_core() {
-    is_caught_hanging(2).unwrap();
+    let (report, _session) = break_by(&shape(2), "debug hang").unwrap();
+    names_the_hang(&report).unwrap();
 }
 
 /// Every way to break the kernel.

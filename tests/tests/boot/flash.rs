@@ -94,7 +94,9 @@ fn loop_device() -> Option<Loop> {
     match Loop::new() {
         Ok(device) => Some(device),
         Err(reason) => {
-            println!("skipped: a loop device needs root and losetup ({reason})");
+            rayos_tests::form::say_skipped(&format!(
+                "a loop device needs root and losetup ({reason})"
+            ));
             None
         }
     }
@@ -145,35 +147,39 @@ fn without_the_right_name_nothing_is_written() {
     );
 }
 
-#[test]
-fn a_mounted_device_is_refused() {
-    let Some(device) = loop_device() else { return };
-    let node = device.device.to_string_lossy().into_owned();
-    let mount_point = device.scratch.path().join("mounted");
-    fs::create_dir(&mount_point).unwrap();
-    let mounted = tool("mkfs.ext4", &["-q", &node])
-        .and_then(|_| tool("mount", &[&node, &mount_point.to_string_lossy()]));
-    if let Err(reason) = mounted {
-        println!("skipped: no file system can be mounted here ({reason})");
-        return;
+mod interop {
+    use super::*;
+
+    #[test]
+    fn a_mounted_device_is_refused() {
+        let Some(device) = loop_device() else { return };
+        let node = device.device.to_string_lossy().into_owned();
+        let mount_point = device.scratch.path().join("mounted");
+        fs::create_dir(&mount_point).unwrap();
+        let mounted = tool("mkfs.ext4", &["-q", &node])
+            .and_then(|_| tool("mount", &[&node, &mount_point.to_string_lossy()]));
+        if let Err(reason) = mounted {
+            println!("skipped: no file system can be mounted here ({reason})");
+            return;
+        }
+        let mounted = Mounted(&mount_point);
+        let message = device
+            .flash(&format!("{}\n", device.name()))
+            .0
+            .unwrap_err()
+            .to_string();
+        assert!(
+            message.contains("is mounted on") && message.contains(&*mounted.0.to_string_lossy()),
+            "{message}"
+        );
     }
-    let mounted = Mounted(&mount_point);
-    let message = device
-        .flash(&format!("{}\n", device.name()))
-        .0
-        .unwrap_err()
-        .to_string();
-    assert!(
-        message.contains("is mounted on") && message.contains(&*mounted.0.to_string_lossy()),
-        "{message}"
-    );
-}
 
-struct Mounted<'a>(&'a Path);
+    struct Mounted<'a>(&'a Path);
 
-impl Drop for Mounted<'_> {
-    fn drop(&mut self) {
-        // The loop device could not be taken apart while it is mounted; a failure shows there.
-        let _ = tool("umount", &[&self.0.to_string_lossy()]);
+    impl Drop for Mounted<'_> {
+        fn drop(&mut self) {
+            // The loop device could not be taken apart while it is mounted; a failure shows there.
+            let _ = tool("umount", &[&self.0.to_string_lossy()]);
+        }
     }
 }

@@ -1,75 +1,13 @@
 //! A node gets its settings from disks that cloud-localds has made, and libvirt talks to its guest agent.
 
-use std::fs;
 use std::io::{BufRead, BufReader, Write};
-use std::net::{IpAddr, Ipv4Addr};
 use std::os::unix::net::UnixStream;
-use std::path::PathBuf;
 use std::time::Duration;
 
 use rayos_tests::lab::Lab;
 use rayos_tests::lab::guest::Guest;
-use xtask::deadline::Deadline;
-use xtask::kernel::{self, Build};
-use xtask::qemu::devices::{Device, Role};
-use xtask::{image, process, workspace};
 
-const ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 7);
 const WITHIN: Duration = Duration::from_secs(180);
-
-/// A file of `examples/fleet`, moved into the lab's network and directory.
-fn example(lab: &Lab, name: &str) -> String {
-    let text = fs::read_to_string(workspace::root().join("examples/fleet").join(name)).unwrap();
-    let directory = lab.scratch().path().to_str().unwrap();
-    let text = text
-        .replace("10.0.0.", "10.77.0.")
-        .replace("/var/lib/libvirt/images", directory);
-    let path = format!("{directory}/{name}");
-    fs::write(&path, text).unwrap();
-    path
-}
-
-fn seed(lab: &Lab, file_system: &str) -> PathBuf {
-    let seed = lab.scratch().path().join("node7-seed.img");
-    let (network, user) = (example(lab, "network-config"), example(lab, "user-data"));
-    let words = [
-        "-f",
-        file_system,
-        "-N",
-        &network,
-        seed.to_str().unwrap(),
-        &user,
-    ];
-    lab.run("cloud-localds", &words).unwrap();
-    seed
-}
-
-#[test]
-fn a_nocloud_disk_gives_address_token_and_cluster_key_but_only_if_it_is_wanted() {
-    for (file_system, setting) in [("iso", "nocloud"), ("vfat", "nocloud"), ("iso", "off")] {
-        let lab = Lab::new().unwrap();
-        let disk = Device::new("seed", Role::Disk(seed(&lab, file_system)));
-        let shape = lab.shape().virtio(disk).memory_mib(64);
-        let mut guest = Guest::boot_plain(&shape.setting(&format!("cloud={setting}"))).unwrap();
-        let is_member = !guest
-            .attempt("cluster status")
-            .unwrap()
-            .1
-            .contains("boot with");
-        assert_eq!(is_member, setting != "off");
-        if is_member {
-            guest.expect_reachable(&lab, IpAddr::V4(ADDRESS)).unwrap();
-            let url = format!("http://{ADDRESS}/api/v1/version");
-            let version = lab
-                .run(
-                    "curl",
-                    &["-fsS", "--oauth2-bearer", "change-this-token", &url],
-                )
-                .unwrap();
-            assert!(version.contains("node7"), "{version}");
-        }
-    }
-}
 
 #[test]
 fn the_agent_outlasts_nonsense_and_a_missing_disk_is_reported() {
@@ -114,27 +52,96 @@ fn the_agent_outlasts_nonsense_and_a_missing_disk_is_reported() {
     guest.is_well().unwrap();
 }
 
-#[test]
-fn libvirt_boots_a_node_and_uses_its_agent() {
-    let lab = Lab::new().unwrap();
-    let directory = lab.scratch().path();
-    seed(&lab, "iso");
-    let kernel = kernel::ensure(Build::Release).unwrap();
-    image::build_qcow2(&kernel, "", &directory.join("node7.qcow2")).unwrap();
-    let domain = example(&lab, "libvirt.xml");
-    let text = fs::read_to_string(&domain)
-        .unwrap()
-        .replace("'kvm'", "'qemu'");
-    let text = text.replace("type='network'><source network='default'/>", "type='user'>");
-    fs::write(&domain, text).unwrap();
+mod interop {
+    use std::fs;
+    use std::net::{IpAddr, Ipv4Addr};
+    use std::path::PathBuf;
 
-    let mut command = lab.namespace().command("unshare").unwrap();
-    command.args(["--pid", "--kill-child", "--mount-proc", "bash"]);
-    command
-        .arg(workspace::root().join("tests/libvirt/drive.sh"))
-        .arg(directory);
-    let said = process::ask(&mut command, Deadline::after(WITHIN)).unwrap();
-    let is_named = said.stdout.contains("RayOS") && said.stdout.contains(": node7");
-    assert!(said.success && is_named, "{}{}", said.stdout, said.stderr);
-    println!("{}", said.stdout);
+    use xtask::deadline::Deadline;
+    use xtask::kernel::{self, Build};
+    use xtask::qemu::devices::{Device, Role};
+    use xtask::{image, process, workspace};
+
+    use super::*;
+
+    const ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 7);
+
+    /// A file of `examples/fleet`, moved into the lab's network and directory.
+    fn example(lab: &Lab, name: &str) -> String {
+        let text = fs::read_to_string(workspace::root().join("examples/fleet").join(name)).unwrap();
+        let directory = lab.scratch().path().to_str().unwrap();
+        let text = text
+            .replace("10.0.0.", "10.77.0.")
+            .replace("/var/lib/libvirt/images", directory);
+        let path = format!("{directory}/{name}");
+        fs::write(&path, text).unwrap();
+        path
+    }
+
+    fn seed(lab: &Lab, file_system: &str) -> PathBuf {
+        let seed = lab.scratch().path().join("node7-seed.img");
+        let (network, user) = (example(lab, "network-config"), example(lab, "user-data"));
+        let words = [
+            "-f",
+            file_system,
+            "-N",
+            &network,
+            seed.to_str().unwrap(),
+            &user,
+        ];
+        lab.run("cloud-localds", &words).unwrap();
+        seed
+    }
+
+    #[test]
+    fn a_nocloud_disk_gives_address_token_and_cluster_key_but_only_if_it_is_wanted() {
+        for (file_system, setting) in [("iso", "nocloud"), ("vfat", "nocloud"), ("iso", "off")] {
+            let lab = Lab::new().unwrap();
+            let disk = Device::new("seed", Role::Disk(seed(&lab, file_system)));
+            let shape = lab.shape().virtio(disk).memory_mib(64);
+            let mut guest = Guest::boot_plain(&shape.setting(&format!("cloud={setting}"))).unwrap();
+            let is_member = !guest
+                .attempt("cluster status")
+                .unwrap()
+                .1
+                .contains("boot with");
+            assert_eq!(is_member, setting != "off");
+            if is_member {
+                guest.expect_reachable(&lab, IpAddr::V4(ADDRESS)).unwrap();
+                let url = format!("http://{ADDRESS}/api/v1/version");
+                let version = lab
+                    .run(
+                        "curl",
+                        &["-fsS", "--oauth2-bearer", "change-this-token", &url],
+                    )
+                    .unwrap();
+                assert!(version.contains("node7"), "{version}");
+            }
+        }
+    }
+
+    #[test]
+    fn libvirt_boots_a_node_and_uses_its_agent() {
+        let lab = Lab::new().unwrap();
+        let directory = lab.scratch().path();
+        seed(&lab, "iso");
+        let kernel = kernel::ensure(Build::Release).unwrap();
+        image::build_qcow2(&kernel, "", &directory.join("node7.qcow2")).unwrap();
+        let domain = example(&lab, "libvirt.xml");
+        let text = fs::read_to_string(&domain)
+            .unwrap()
+            .replace("'kvm'", "'qemu'");
+        let text = text.replace("type='network'><source network='default'/>", "type='user'>");
+        fs::write(&domain, text).unwrap();
+
+        let mut command = lab.namespace().command("unshare").unwrap();
+        command.args(["--pid", "--kill-child", "--mount-proc", "bash"]);
+        command
+            .arg(workspace::root().join("tests/libvirt/drive.sh"))
+            .arg(directory);
+        let said = process::ask(&mut command, Deadline::after(WITHIN)).unwrap();
+        let is_named = said.stdout.contains("RayOS") && said.stdout.contains(": node7");
+        assert!(said.success && is_named, "{}{}", said.stdout, said.stderr);
+        println!("{}", said.stdout);
+    }
 }

@@ -1,7 +1,7 @@
 //! Boot paths, images, firmware tables and kernel failures.
 
-mod failure;
+pub mod failure;
 mod flash;
 mod fleets;
-mod images;
+mod interop;
 mod tables;

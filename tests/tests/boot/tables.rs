@@ -207,18 +207,6 @@ fn the_kernel_booted_directly_tells_the_same_of_every_size_of_machine() {
 }
 
 #[test]
-fn the_kernel_booted_by_bios_tells_the_same() {
-    let corners = vec![shape(Boot::Bios, 1, 64), shape(Boot::Bios, 4, 4096)];
-    check_all(&form::cases(corners, || every_size(Boot::Bios)));
-}
-
-#[test]
-fn the_kernel_booted_by_uefi_tells_the_same() {
-    let corners = vec![shape(Boot::Uefi, 4, 64), shape(Boot::Uefi, 1, 4096)];
-    check_all(&form::cases(corners, || every_size(Boot::Uefi)));
-}
-
-#[test]
 fn the_kernel_tells_the_same_on_every_board() {
     let boards = [Platform::Q35, Platform::Pc, Platform::Microvm];
     let mut shapes = Vec::new();
@@ -237,4 +225,20 @@ fn the_kernel_tells_the_same_on_every_board() {
 fn the_kernel_tells_the_same_on_every_processor() {
     let processors = ["Nehalem", "EPYC", "max"];
     check_all(&processors.map(|processor| shape(Boot::Pvh, 2, 256).processor(processor)));
+}
+
+mod interop {
+    use super::*;
+
+    #[test]
+    fn the_kernel_booted_by_bios_tells_the_same() {
+        let corners = vec![shape(Boot::Bios, 1, 64), shape(Boot::Bios, 4, 4096)];
+        check_all(&form::cases(corners, || every_size(Boot::Bios)));
+    }
+
+    #[test]
+    fn the_kernel_booted_by_uefi_tells_the_same() {
+        let corners = vec![shape(Boot::Uefi, 4, 64), shape(Boot::Uefi, 1, 4096)];
+        check_all(&form::cases(corners, || every_size(Boot::Uefi)));
+    }
 }

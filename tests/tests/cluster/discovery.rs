@@ -1,24 +1,16 @@
 //! Several real kernels on one switch: they find each other, and say why when they do not.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
-use anyhow::{Context, ensure};
-use rayos_tests::browser::Browser;
+use anyhow::ensure;
 use rayos_tests::poll;
-use rayos_tests::prometheus::{Hook, Prometheus};
+use rayos_tests::prometheus::Hook;
 use rayos_tests::report::Report;
 use xtask::cluster::{Cluster, Plan, Weather};
-use xtask::suite::LONG_VARIABLE;
 
-const SEEN_WITHIN: Duration = Duration::from_secs(60);
-const PAGES: [&str; 3] = ["", "traces", "profile"];
-const MORE_PAGES: [&str; 6] = [
-    "machine", "network", "services", "security", "log", "limits",
-];
-const METRICS_PORT: u16 = 9100;
-/// Of each node, one a second.
-const SCRAPES: f64 = 3.0;
-const SCRAPES_LONG: f64 = 300.0;
+use super::client::{self, leader};
+
+const SEEN_WITHIN: Duration = Duration::from_secs(120);
 
 /// What a node says of another one: `joined`, `gone`, `other key` ...
 fn state(cluster: &mut Cluster, at: u8, of: u8) -> anyhow::Result<Option<String>> {
@@ -49,23 +41,23 @@ fn expect_all(cluster: &mut Cluster, nodes: &[u8], wanted: &str) -> anyhow::Resu
 
 #[test]
 fn nodes_find_each_other_and_a_wrong_key_is_named_on_both_sides() -> anyhow::Result<()> {
-    let mut plan = Plan::new(5).setting(4, "cluster-key=another-key");
-    plan.machine = plan.machine.memory_mib(64).setting("founders=3");
-    plan.stranger = Some(5);
+    let mut plan = Plan::new(4).setting(3, "cluster-key=another-key");
+    plan.machine = plan.machine.memory_mib(64).setting("founders=2");
+    plan.stranger = Some(4);
     let mut cluster = Cluster::boot(&plan)?;
-    expect_all(&mut cluster, &[1, 2, 3], "joined")?;
-    for (at, of) in [(1, 4), (4, 1)] {
+    expect_all(&mut cluster, &[1, 2], "joined")?;
+    for (at, of) in [(1, 3), (3, 1)] {
         expect_state(&mut cluster, (at, of), "other key")?;
         let log = cluster.run(at, "log warn | where source=cluster")?;
         let line = format!("node {of} at 10.77.0.{of} has another cluster-key");
         ensure!(log.output.contains(&line), "{}", log.output);
     }
-    expect_joined_with_token(&mut cluster, 5)
+    cluster.crash(3)?;
+    expect_joined_with_token(&mut cluster, 4)
 }
 
 /// A node that is not told the key gets it for a token, and keeps it.
 fn expect_joined_with_token(cluster: &mut Cluster, node: u8) -> anyhow::Result<()> {
-    leader(cluster)?;
     run(cluster, 2, "kv set greeting hello")?;
     let line = run(cluster, 2, "raft token")?;
     run(cluster, node, line.trim())?;
@@ -78,44 +70,15 @@ fn expect_joined_with_token(cluster: &mut Cluster, node: u8) -> anyhow::Result<(
     Ok(())
 }
 
-fn leader(cluster: &mut Cluster) -> anyhow::Result<u8> {
-    poll::until("a leader", SEEN_WITHIN, || {
-        for node in cluster.numbers() {
-            let answer = cluster.run(node, "raft status | json")?;
-            // Right after the boot, a node still reads its disk, and has no such fields.
-            let report = Report::parse(&answer.output)?;
-            if report
-                .fields("raft")
-                .is_ok_and(|raft| raft["role"] == "leader")
-            {
-                return Ok(Some(node));
-            }
-        }
-        Ok(None)
-    })
-}
-
 /// A command that must succeed.
 fn run(cluster: &mut Cluster, node: u8, line: &str) -> anyhow::Result<String> {
-    let answer = cluster.run(node, line)?;
-    ensure!(answer.ok, "{line}: {}", answer.output);
-    Ok(answer.output)
+    client::run(cluster.session(node)?, line)
 }
 
-/// What operators have sees it all: a browser, Prometheus, and the receiver of a webhook.
+/// The receiver of a webhook is told of the leader's death and of its return.
 fn expect_seen_death_and_return(cluster: &mut Cluster) -> anyhow::Result<()> {
     let leader = leader(cluster)?;
     let witness = leader % 3 + 1;
-    // Before there are other requests.
-    run(cluster, witness, "trace sampling 100")?;
-    run(cluster, witness, "kv set greeting hello")?;
-    let trace = Report::parse(&run(cluster, witness, "trace show | json")?)?;
-    let trace = trace.fields("trace")?["trace"].as_str().context("no ID")?;
-    let mut ports = Vec::new();
-    for node in cluster.numbers() {
-        ports.push(cluster.forward(node, METRICS_PORT)?);
-    }
-    let prometheus = Prometheus::start(&ports, "max(rayos_cluster_nodes_gone)>0")?;
     let hook = Hook::listen()?;
     let url = format!("http://10.0.2.2:{}/", hook.port);
     run(cluster, witness, &format!("monitor webhook {url}"))?;
@@ -124,45 +87,10 @@ fn expect_seen_death_and_return(cluster: &mut Cluster) -> anyhow::Result<()> {
         witness,
         "monitor add gone cluster_nodes_gone > 0 quiet 1s",
     )?;
-    run(cluster, witness, "profile start --for 1s")?;
-    let mut browser = Browser::open(cluster.port(witness, 80).context("no port")?)?;
-    browser.ask("moves")?;
-    let is_long = std::env::var_os(LONG_VARIABLE).is_some();
-    let more = MORE_PAGES.into_iter().filter(|_| is_long);
-    for page in PAGES.into_iter().chain(more) {
-        browser.ask(&format!("judge {page}"))?;
-    }
-    browser.ask(&format!("judge traces/{trace} trace"))?;
-    let (scrapes, within) = match is_long {
-        true => (SCRAPES_LONG, Duration::from_secs(400)),
-        false => (SCRAPES, SEEN_WITHIN),
-    };
-    poll::until("scrapes of all nodes", within, || {
-        let has_scraped = prometheus.has_scraped(ports.len(), scrapes)?;
-        Ok(has_scraped.then_some(()))
-    })?;
-    let complaints = prometheus.complaints()?;
-    ensure!(complaints.is_empty(), "{complaints:#?}");
-
-    let killed = SystemTime::now().duration_since(UNIX_EPOCH)?.as_millis();
     cluster.crash(leader)?;
-    let seen: u128 = browser.ask(&format!("lost {leader}"))?.parse()?;
-    println!("dashboard: a dead leader shows after {} ms", seen - killed);
     hook.expect("gone", "firing")?;
-    expect_alert(&prometheus, true)?;
     cluster.start(&[leader])?;
-    hook.expect("gone", "resolved")?;
-    expect_alert(&prometheus, false)?;
-    let problems = browser.ask("problems")?;
-    ensure!(problems.is_empty(), "the browser's console: {problems}");
-    Ok(())
-}
-
-fn expect_alert(prometheus: &Prometheus, is_wanted: bool) -> anyhow::Result<()> {
-    let what = format!("Prometheus' alert: {is_wanted}");
-    poll::until(&what, SEEN_WITHIN, || {
-        Ok((prometheus.is_firing()? == is_wanted).then_some(()))
-    })
+    hook.expect("gone", "resolved").map(drop)
 }
 
 #[test]
@@ -184,8 +112,91 @@ fn a_cut_link_and_a_dead_node_are_noticed_and_heal() -> anyhow::Result<()> {
     cluster.switch().heal();
     expect_all(&mut cluster, &[1, 2, 3], "joined")?;
     // The longest message has 55 pieces, of which the switch loses some.
-    let ping = cluster.run(1, "cluster ping 2 66560")?;
-    ensure!(ping.ok, "{}", ping.output);
+    poll::until("an answer to a long ping", SEEN_WITHIN, || {
+        let ping = cluster.run(1, "cluster ping 2 66560")?;
+        // The transport drops a message that takes more than a second.
+        let is_dropped = ping.output.contains("not answer");
+        ensure!(ping.ok || is_dropped, "{}", ping.output);
+        Ok(ping.ok.then_some(()))
+    })?;
     expect_seen_death_and_return(&mut cluster)?;
     expect_all(&mut cluster, &[1, 2, 3], "joined")
+}
+
+mod interop {
+    use std::time::{SystemTime, UNIX_EPOCH};
+
+    use anyhow::Context;
+    use rayos_tests::browser::Browser;
+    use rayos_tests::form;
+    use rayos_tests::prometheus::Prometheus;
+
+    use super::*;
+
+    const PAGES: [&str; 3] = ["", "traces", "profile"];
+    const MORE_PAGES: [&str; 6] = [
+        "machine", "network", "services", "security", "log", "limits",
+    ];
+    const METRICS_PORT: u16 = 9100;
+    /// Of each node, one a second.
+    const SCRAPES: f64 = 3.0;
+    const SCRAPES_LONG: f64 = 300.0;
+
+    #[test]
+    fn the_dashboard_and_prometheus_show_a_dead_node_and_its_return() -> anyhow::Result<()> {
+        let mut plan = Plan::new(3);
+        plan.machine = plan.machine.setting("founders=3");
+        let cluster = &mut Cluster::boot(&plan)?;
+        expect_all(cluster, &[1, 2, 3], "joined")?;
+        let leader = leader(cluster)?;
+        let witness = leader % 3 + 1;
+        // Before there are other requests.
+        run(cluster, witness, "trace sampling 100")?;
+        run(cluster, witness, "kv set greeting hello")?;
+        let trace = client::trace_of_set(cluster, witness)?;
+        // The browser's requests must not evict that trace.
+        run(cluster, witness, "trace sampling 0")?;
+        let mut ports = Vec::new();
+        for node in cluster.numbers() {
+            ports.push(cluster.forward(node, METRICS_PORT)?);
+        }
+        let prometheus = Prometheus::start(&ports, "max(rayos_cluster_nodes_gone)>0")?;
+        run(cluster, witness, "profile start --for 1s")?;
+        let mut browser = Browser::open(cluster.port(witness, 80).context("no port")?)?;
+        browser.ask("moves")?;
+        let is_long = form::is_long();
+        let more = MORE_PAGES.into_iter().filter(|_| is_long);
+        for page in PAGES.into_iter().chain(more) {
+            browser.ask(&format!("judge {page}"))?;
+        }
+        browser.ask(&format!("judge traces/{trace} trace"))?;
+        let (scrapes, within) = match is_long {
+            true => (SCRAPES_LONG, Duration::from_secs(3000)),
+            false => (SCRAPES, SEEN_WITHIN),
+        };
+        poll::until("scrapes of all nodes", within, || {
+            let has_scraped = prometheus.has_scraped(ports.len(), scrapes)?;
+            Ok(has_scraped.then_some(()))
+        })?;
+        let complaints = prometheus.complaints()?;
+        ensure!(complaints.is_empty(), "{complaints:#?}");
+
+        let killed = SystemTime::now().duration_since(UNIX_EPOCH)?.as_millis();
+        cluster.crash(leader)?;
+        let seen: u128 = browser.ask(&format!("lost {leader}"))?.parse()?;
+        println!("dashboard: a dead leader shows after {} ms", seen - killed);
+        expect_alert(&prometheus, true)?;
+        cluster.start(&[leader])?;
+        expect_alert(&prometheus, false)?;
+        let problems = browser.ask("problems")?;
+        ensure!(problems.is_empty(), "the browser's console: {problems}");
+        Ok(())
+    }
+
+    fn expect_alert(prometheus: &Prometheus, is_wanted: bool) -> anyhow::Result<()> {
+        let what = format!("Prometheus' alert: {is_wanted}");
+        poll::until(&what, SEEN_WITHIN, || {
+            Ok((prometheus.is_firing()? == is_wanted).then_some(()))
+        })
+    }
 }

@@ -1,5 +1,6 @@
 //! Consensus and the replicated services.
 
+mod client;
 mod crowd;
 mod discovery;
 mod diststore;

@@ -2,7 +2,6 @@
 
 use std::collections::HashSet;
 use std::fs;
-use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
@@ -11,8 +10,6 @@ use rayos_kernel::cluster::notary::Document;
 use rayos_tests::report::Report;
 use rayos_tests::{form, poll, xtask_binary};
 use xtask::cluster::{Cluster, Plan};
-use xtask::deadline::Deadline;
-use xtask::process;
 use xtask::workspace::Scratch;
 
 /// Several liars may have to be replaced first, on busy hosts.
@@ -134,8 +131,8 @@ impl Trial {
         })
     }
 
-    /// The others know what a machine had booted and done, whatever its owner says later.
-    fn expect_rewritten_past_found(&mut self, node: u8) -> anyhow::Result<()> {
+    /// Anchors a node's audit trail, and returns a directory with the TPM quote that node 1 has of it.
+    fn export_quote(&mut self, node: u8) -> anyhow::Result<Scratch> {
         self.order(&[node], "audit anchor")?;
         let entry = self.find(1, &format!("TPM quote of node {node}"))?;
         let certificate = self.cluster.run(1, &format!("bft certificate {entry}"))?;
@@ -144,20 +141,20 @@ impl Trial {
         let arguments = ["bft", "verify", "-", "--quote", &directory];
         let said = xtask_binary::call(&arguments, &certificate.output, WITHIN)?;
         ensure!(said.success, "{said:?}");
-        let program = process::find_program("tpm2_checkquote").context("no tpm2-tools")?;
-        let mut command = Command::new(program);
-        command.current_dir(scratch.path());
-        let nonce = fs::read_to_string(scratch.path().join("nonce.hex"))?;
-        command.args("-u ak.pem -m quote.msg -s quote.sig -g sha256 -q".split(' '));
-        command.arg(nonce.trim());
-        let said = process::ask(&mut command, Deadline::after(WITHIN))?;
-        ensure!(said.success, "{said:?}");
+        Ok(scratch)
+    }
+
+    /// The others know what a machine had booted and done, whatever its owner says later.
+    fn expect_rewritten_past_found(&mut self, node: u8) -> anyhow::Result<()> {
+        let quote = self.export_quote(node)?;
+        let nonce = fs::read_to_string(quote.path().join("nonce.hex"))?;
         let heads = self.cluster.run(1, "bft checkpoints")?;
         ensure!(
             heads.output.contains(nonce.trim()),
             "{nonce}: {}",
             heads.output
         );
+        self.find(node, &format!("TPM quote of node {node}"))?;
         self.order(&[node], "audit notary")?;
         self.order(&[node], "debug audit rewrite 3")?;
         let answer = self.cluster.run(node, "audit notary")?;
@@ -246,4 +243,30 @@ fn the_honest_of_seven_nodes_keep_one_ledger_whatever_two_do_together() -> anyho
         return Ok(());
     }
     try_all_lies(7)
+}
+
+mod interop {
+    use std::process::Command;
+
+    use xtask::deadline::Deadline;
+    use xtask::process;
+
+    use super::*;
+
+    #[test]
+    fn tpm2_tools_accept_the_quote_in_a_certificate() -> anyhow::Result<()> {
+        // A node that is alone puts no anchors into its ledger.
+        let mut trial = Trial::boot(2)?;
+        trial.append(1, "the first entry")?;
+        let quote = trial.export_quote(1)?;
+        let program = process::find_program("tpm2_checkquote").context("no tpm2-tools")?;
+        let mut command = Command::new(program);
+        command.current_dir(quote.path());
+        let nonce = fs::read_to_string(quote.path().join("nonce.hex"))?;
+        command.args("-u ak.pem -m quote.msg -s quote.sig -g sha256 -q".split(' '));
+        command.arg(nonce.trim());
+        let said = process::ask(&mut command, Deadline::after(WITHIN))?;
+        ensure!(said.success, "{said:?}");
+        Ok(())
+    }
 }

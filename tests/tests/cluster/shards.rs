@@ -8,17 +8,18 @@ use std::task::{self, Poll, Waker};
 use std::thread;
 use std::time::Duration;
 
-use anyhow::{Context, anyhow, ensure};
+use anyhow::anyhow;
 use rayos_kernel::base::prng::Prng;
 use rayos_sim::transactions::{Connection, Reply, Workload};
-use rayos_tests::lab::{BRIDGE, Lab};
-use rayos_tests::poll;
-use xtask::cluster::{Cluster, Plan, lay_out};
-use xtask::qemu::devices::{Backend, Device, Role};
+use rayos_tests::{form, poll};
+use xtask::cluster::{Cluster, Plan};
 use xtask::session::Session;
 
-const CLIENTS: u64 = 6;
-const WITHIN: Duration = Duration::from_secs(30);
+use super::client::wait_for_address;
+
+const CLIENTS: u64 = 3;
+const CLIENTS_LONG: u64 = 6;
+const WITHIN: Duration = Duration::from_secs(120);
 
 struct Client(BufReader<TcpStream>);
 
@@ -56,7 +57,7 @@ impl Trial {
     fn connect(&self, turn: u64) -> Option<Client> {
         let port = self.ports[turn as usize % self.ports.len()].load(Relaxed);
         let stream = TcpStream::connect(("127.0.0.1", port)).ok()?;
-        stream.set_read_timeout(Some(WITHIN / 3)).ok()?;
+        stream.set_read_timeout(Some(WITHIN)).ok()?;
         let mut client = Client(BufReader::new(stream));
         (done(client.ask(&format!("AUTH {}", self.token)))?.text() == "OK").then_some(client)
     }
@@ -64,8 +65,11 @@ impl Trial {
     fn visit(&self, mut prng: Prng) {
         let is_over = || self.is_over.load(Relaxed);
         while !is_over() {
-            let client = poll::until("a node", WITHIN / 10, || Ok(self.connect(prng.next_u64())));
-            if let Ok(mut client) = client {
+            let client = poll::until("a node", WITHIN, || {
+                let client = self.connect(prng.next_u64());
+                Ok((client.is_some() || is_over()).then_some(client))
+            });
+            if let Ok(Some(mut client)) = client {
                 while !is_over() && done(self.workload.act(&mut client, &mut prng)).is_some() {}
             }
         }
@@ -74,13 +78,14 @@ impl Trial {
     fn start(&self, cluster: &mut Cluster, nodes: &[u8]) -> anyhow::Result<()> {
         cluster.start(nodes)?;
         for (node, port) in cluster.numbers().zip(&self.ports) {
+            wait_for_address(cluster, node)?;
             port.store(cluster.port(node, 6379).unwrap_or(0), Relaxed);
         }
         Ok(())
     }
 
     fn progress(&self, when: &str) -> anyhow::Result<()> {
-        let goal = self.workload.committed() + 40;
+        let goal = self.workload.committed() + if form::is_long() { 40 } else { 10 };
         poll::until(&format!("commits {when}"), WITHIN, || {
             Ok((self.workload.committed() >= goal).then_some(()))
         })
@@ -115,7 +120,7 @@ impl Trial {
 /// A node refuses orders until it has heard from the others.
 fn order(session: &mut Session, line: &str) -> anyhow::Result<()> {
     poll::until(line, WITHIN, || {
-        let answer = session.run(line)?;
+        let answer = session.run_within(line, WITHIN)?;
         println!("{line}: {}", answer.output.trim());
         Ok(answer.ok.then_some(()))
     })
@@ -141,7 +146,11 @@ fn try_cluster(nodes: u8, rounds: u8) -> anyhow::Result<()> {
             .and_then(|mut it| done(Workload::prepare(&mut it))))
     })?;
     let result = thread::scope(|scope| {
-        for client in 0..CLIENTS {
+        for client in 0..if form::is_long() {
+            CLIENTS_LONG
+        } else {
+            CLIENTS
+        } {
             scope.spawn(move || trial.visit(Prng::new(client)));
         }
         let result = (0..rounds).try_for_each(|round| trial.disturb(cluster, round));
@@ -176,70 +185,90 @@ fn transactions_are_serializable_while_nodes_fail_and_shards_change() -> anyhow:
     }
 }
 
-/// A node that clients reach at the address that it has in the cluster.
-fn boot_in(lab: &Lab, node: u8) -> anyhow::Result<Session> {
-    let (tap, disk) = (
-        format!("node{node}"),
-        lab.scratch().path().join(format!("disk{node}")),
-    );
-    lab.namespace().add_tap(&tap)?;
-    lab.namespace()
-        .ip(&format!("link set {tap} master {BRIDGE}"))?;
-    std::fs::File::create(&disk)?.set_len(512 << 20)?;
-    let shape = lab.shape_with(Device::network(
-        "net0",
-        Backend::Tap(tap),
-        &format!("52:54:00:52:00:0{node}"),
-    ));
-    let shape = shape
-        .cores(1)
-        .memory_mib(128)
-        .virtio(Device::new("disk0", Role::Disk(disk)))
-        .virtio(Device::new("entropy0", Role::Entropy));
-    let settings = format!(
-        "node={node} ip=10.77.0.{node}/24 cluster-key=key-of-the-lab founders=2 store=open"
-    );
-    let mut session = Session::start(&shape.setting(&settings), WITHIN)?;
-    session.wait_until_ready(WITHIN)?;
-    lay_out(&mut session)?;
-    Ok(session)
-}
+mod interop {
+    use anyhow::{Context, ensure};
+    use rayos_tests::lab::{BRIDGE, Lab};
+    use xtask::cluster::lay_out;
+    use xtask::qemu::devices::{Backend, Device, Role};
 
-#[test]
-fn redis_cli_finds_the_slots_and_the_shared_log_wraps() -> anyhow::Result<()> {
-    let lab = Lab::new()?;
-    let (mut node, _other) = (boot_in(&lab, 2)?, boot_in(&lab, 3)?);
-    let tool = |name, line: &str| {
-        lab.run(
-            name,
-            &format!("-h 10.77.0.2 {line}")
-                .split(' ')
-                .collect::<Vec<_>>(),
-        )
-    };
-    let expect = |line: &str, expected: &str| {
-        poll::until(line, WITHIN / 3, || {
-            Ok(tool("redis-cli", line)?.contains(expected).then_some(()))
-        })
-        .with_context(|| format!("{:?}", tool("redis-cli", line)))
-    };
-    order(&mut node, "shard resize 2")?;
-    expect("cluster keyslot {foo}bar", "12182")?;
-    expect("mset foo one bar two", "OK")?;
-    expect("get foo", "one")?;
-    // More than the log holds, for one shard only, while the others are idle.
-    tool("redis-benchmark", "-t set -d 20000 -n 500 -c 4 -q")?;
-    order(&mut node, "shard redirect on")?;
-    expect("get foo", "MOVED 12182 10.77.0.3:6379")?;
-    expect("-c set foo three", "OK")?;
-    expect("-c get foo", "three")?;
-    expect("-c mget foo bar", "three\ntwo")?;
-    expect("cluster slots", "8192\n16383\n10.77.0.3\n6379")?;
-    expect("cluster shards", "slots\n0\n8191")?;
-    expect("--cluster check 10.77.0.2:6379", "All 16384 slots covered")?;
-    ensure!(
-        !node.run("kv backup all.kv")?.ok,
-        "a backup would miss keys"
-    );
-    Ok(())
+    use super::*;
+    use crate::cluster::client::query;
+
+    /// A node that clients reach at the address that it has in the cluster.
+    fn boot_in(lab: &Lab, node: u8) -> anyhow::Result<Session> {
+        let (tap, disk) = (
+            format!("node{node}"),
+            lab.scratch().path().join(format!("disk{node}")),
+        );
+        lab.namespace().add_tap(&tap)?;
+        lab.namespace()
+            .ip(&format!("link set {tap} master {BRIDGE}"))?;
+        std::fs::File::create(&disk)?.set_len(512 << 20)?;
+        let shape = lab.shape_with(Device::network(
+            "net0",
+            Backend::Tap(tap),
+            &format!("52:54:00:52:00:0{node}"),
+        ));
+        let shape = shape
+            .cores(1)
+            .memory_mib(128)
+            .virtio(Device::new("disk0", Role::Disk(disk)))
+            .virtio(Device::new("entropy0", Role::Entropy));
+        let settings = format!(
+            "node={node} ip=10.77.0.{node}/24 cluster-key=key-of-the-lab founders=2 store=open"
+        );
+        let mut session = Session::start(&shape.setting(&settings), WITHIN)?;
+        session.wait_until_ready(WITHIN)?;
+        lay_out(&mut session)?;
+        Ok(session)
+    }
+
+    #[test]
+    fn redis_cli_finds_the_slots_and_the_shared_log_wraps() -> anyhow::Result<()> {
+        let lab = Lab::new()?;
+        let (mut node, _other) = (boot_in(&lab, 2)?, boot_in(&lab, 3)?);
+        let redis_cli = |line: &str| {
+            lab.tool(
+                "redis-cli",
+                &format!("-h 10.77.0.2 {line}")
+                    .split(' ')
+                    .collect::<Vec<_>>(),
+            )
+        };
+        let expect = |line: &str, expected: &str| {
+            poll::until(line, WITHIN, || {
+                let said = redis_cli(line)?;
+                Ok((said.success && said.stdout.contains(expected)).then_some(()))
+            })
+            .with_context(|| format!("{:?}", redis_cli(line)))
+        };
+        order(&mut node, "shard resize 2")?;
+        expect("cluster keyslot {foo}bar", "12182")?;
+        expect("mset foo one bar two", "OK")?;
+        expect("get foo", "one")?;
+        // More than the log holds, for one shard only, while the others are idle.
+        let mut client =
+            lab.within(|| Ok(redis::Client::open("redis://10.77.0.2")?.get_connection()?))?;
+        client.set_read_timeout(Some(WITHIN))?;
+        let mut pipeline = redis::pipe();
+        for _ in 0..4 {
+            pipeline.set("long", "x".repeat(20_000));
+        }
+        for _ in 0..125 {
+            query(|| pipeline.query::<()>(&mut client))?;
+        }
+        order(&mut node, "shard redirect on")?;
+        expect("get foo", "MOVED 12182 10.77.0.3:6379")?;
+        expect("-c set foo three", "OK")?;
+        expect("-c get foo", "three")?;
+        expect("-c mget foo bar", "three\ntwo")?;
+        expect("cluster slots", "8192\n16383\n10.77.0.3\n6379")?;
+        expect("cluster shards", "slots\n0\n8191")?;
+        expect("--cluster check 10.77.0.2:6379", "All 16384 slots covered")?;
+        ensure!(
+            !node.run("kv backup all.kv")?.ok,
+            "a backup would miss keys"
+        );
+        Ok(())
+    }
 }

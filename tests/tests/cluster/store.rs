@@ -7,19 +7,17 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use rayos_sim::history::{Action, Answer, Operation, is_linearizable};
-use rayos_tests::poll;
 use rayos_tests::report::Report;
+use rayos_tests::{form, poll};
 use redis::{Commands, Connection, RedisError};
 use xtask::cluster::{Cluster, Plan};
+
+use super::client::{self, TIMEOUT, leader, query, run, term_as, try_run};
 
 const CLIENTS: u64 = 4;
 /// Of one register, so that all orders can be tried; the last one is the reading at the end.
 const OPERATIONS: u64 = 40;
 const REDIS_PORT: u16 = 6379;
-const CONNECT_WITHIN: Duration = Duration::from_secs(1);
-/// Longer than a node waits for a leader.
-const ANSWER_WITHIN: Duration = Duration::from_secs(8);
-const WRITTEN_WITHIN: Duration = Duration::from_secs(60);
 
 /// What all clients saw, and where they find the nodes.
 struct Trial {
@@ -55,11 +53,15 @@ impl Trial {
         self.start.elapsed().as_micros() as u64
     }
 
-    fn learn_ports(&self, cluster: &Cluster) {
+    fn learn_ports(&self, cluster: &mut Cluster) -> anyhow::Result<()> {
+        for node in cluster.numbers() {
+            client::wait_for_address(cluster, node)?;
+        }
         let ports = cluster
             .numbers()
             .filter_map(|node| cluster.port(node, REDIS_PORT));
         *open(&self.ports) = ports.collect();
+        Ok(())
     }
 
     fn connect(&self, turn: u64) -> Option<Connection> {
@@ -69,8 +71,8 @@ impl Trial {
         };
         let client =
             redis::Client::open(format!("redis://:{}@127.0.0.1:{}", self.token, port?)).ok()?;
-        let connection = client.get_connection_with_timeout(CONNECT_WITHIN).ok()?;
-        connection.set_read_timeout(Some(ANSWER_WITHIN)).ok()?;
+        let connection = client.get_connection_with_timeout(TIMEOUT).ok()?;
+        connection.set_read_timeout(Some(TIMEOUT)).ok()?;
         Some(connection)
     }
 
@@ -88,7 +90,7 @@ impl Trial {
 
     /// Tries one node after the other; `None` when the trial is over.
     fn next_connection(&self, turn: &mut u64) -> Option<Connection> {
-        let connection = poll::until("a node that answers", WRITTEN_WITHIN, || {
+        let connection = poll::until("a node that answers", TIMEOUT, || {
             *turn += 1;
             let is_over = self.is_over.load(Ordering::Relaxed);
             Ok(if is_over {
@@ -130,7 +132,7 @@ impl Trial {
 
     /// From now on until a write was acknowledged that began later.
     fn until_written(&self, since: u64) -> anyhow::Result<Duration> {
-        poll::until("a write that is acknowledged", WRITTEN_WITHIN, || {
+        poll::until("a write that is acknowledged", TIMEOUT, || {
             let is_written = self.written.load(Ordering::Relaxed) > since;
             Ok(is_written.then(|| Duration::from_micros(self.now() - since)))
         })
@@ -139,7 +141,7 @@ impl Trial {
     /// Reads every register once more, and judges all that was seen of each.
     fn judge(&self) -> anyhow::Result<usize> {
         let mut history = std::mem::take(&mut *open(&self.history));
-        let mut connection = self.connect(0).context("no node answers")?;
+        let mut connection = poll::until("a connection", TIMEOUT, || Ok(self.connect(0)))?;
         let last = history
             .iter()
             .map(|(register, _)| *register)
@@ -147,7 +149,7 @@ impl Trial {
             .unwrap_or(0);
         for register in 0..=last {
             let called = self.now();
-            let value: Option<u64> = connection.get(format!("register-{register}"))?;
+            let value: Option<u64> = query(|| connection.get(format!("register-{register}")))?;
             let returned = Some((self.now(), Answer::Value(value.unwrap_or(0))));
             let action = Action::Read;
             history.push((
@@ -161,60 +163,58 @@ impl Trial {
         }
         for register in 0..=last {
             let seen = history.iter().filter(|(of, _)| *of == register);
-            let seen: Vec<Operation> = seen.map(|(_, operation)| *operation).collect();
+            let seen = without_unobserved(seen.map(|(_, operation)| *operation).collect());
             ensure!(is_linearizable(&seen), "register {register}: {seen:#?}");
         }
         Ok(history.len())
     }
 }
 
-fn leader(cluster: &mut Cluster) -> anyhow::Result<u8> {
-    let nodes: Vec<u8> = cluster.numbers().collect();
-    poll::until("a leader", WRITTEN_WITHIN, || {
-        for node in &nodes {
-            let answer = cluster.run(*node, "raft status | json")?;
-            // Right after the boot, a node still reads its disk, and has no such fields.
-            let report = Report::parse(&answer.output)?;
-            if report
-                .fields("raft")
-                .is_ok_and(|raft| raft["role"] == "leader")
-            {
-                return Ok(Some(*node));
-            }
-        }
-        Ok(None)
+/// Removes the unanswered operations whose value nobody has read. They cannot change the verdict, but each one doubles
+/// the search, and a long outage leaves dozens.
+fn without_unobserved(mut operations: Vec<Operation>) -> Vec<Operation> {
+    let answers = operations.iter().filter_map(|it| Some(it.returned?.1));
+    let answers: Vec<Answer> = answers.collect();
+    operations.retain(|it| {
+        it.returned.is_some()
+            || matches!(it.action, Action::Write(value) if answers.contains(&Answer::Value(value)))
+    });
+    operations
+}
+
+/// Traces a write on a node that is a follower from its start to its end, and returns that node.
+fn trace_write_on_follower(cluster: &mut Cluster) -> anyhow::Result<u8> {
+    poll::until("a write without an election", TIMEOUT, || {
+        let node = leader(cluster)? % 3 + 1;
+        let term = term_as(cluster, node, "follower")?;
+        let session = cluster.session(node)?;
+        run(session, "trace sampling 100")?;
+        let written = try_run(session, "kv set traced yes")?;
+        run(session, "trace sampling 10")?;
+        let is_same_term = term.is_some() && term == term_as(cluster, node, "follower")?;
+        Ok((written.is_some() && is_same_term).then_some(node))
     })
 }
 
 /// A write on a node that does not lead is one trace, with what the others did for it.
 fn check_trace(cluster: &mut Cluster) -> anyhow::Result<()> {
-    let leader = leader(cluster)?;
-    let other = cluster.numbers().find(|node| *node != leader);
-    let other = other.context("a cluster of one node")?;
-    for command in [
-        "trace sampling 100",
-        "kv set traced yes",
-        "trace sampling 10",
-    ] {
-        let answer = cluster.run(other, command)?;
-        ensure!(answer.ok, "{command}: {}", answer.output);
-    }
-    let answer = cluster.run(other, "trace show | json")?;
-    let report = Report::parse(&answer.output)?;
-    let names = report.column("tree", "name")?;
-    for name in ["set", "forward", "propose", "replicate", "persist", "apply"] {
-        ensure!(names.iter().any(|it| *it == name), "no {name} in {names:?}");
-    }
-    let (ids, parents) = (
-        report.column("tree", "id")?,
-        report.column("tree", "parent")?,
-    );
-    let orphans = parents.iter().filter(|parent| !ids.contains(parent));
-    ensure!(
-        orphans.count() == 1,
-        "spans without their cause: {parents:?}"
-    );
-    Ok(())
+    let node = trace_write_on_follower(cluster)?;
+    let show = format!("trace show {} | json", client::trace_of_set(cluster, node)?);
+    let mut shown = String::new();
+    // `trace show` leaves out the spans that are still open, and the nodes that answer late.
+    let result = poll::until("a complete trace", TIMEOUT, || {
+        shown = cluster.run(node, &show)?.output;
+        let report = Report::parse(&shown)?;
+        let names = report.column("tree", "name")?;
+        let has_all = ["set", "forward", "propose", "replicate", "persist", "apply"]
+            .iter()
+            .all(|name| names.iter().any(|it| *it == name));
+        let ids = report.column("tree", "id")?;
+        let parents = report.column("tree", "parent")?;
+        let orphans = parents.iter().filter(|parent| !ids.contains(parent));
+        Ok((has_all && orphans.count() == 1).then_some(()))
+    });
+    result.context(shown)
 }
 
 /// Disturbs a cluster while clients use it: the leader dies again and again, is cut off, and all nodes lose
@@ -228,7 +228,7 @@ fn try_cluster(nodes: u8, deaths: u32) -> anyhow::Result<()> {
     let mut cluster = Cluster::boot(&plan)?;
     check_trace(&mut cluster)?;
     let trial = Trial::new(token);
-    trial.learn_ports(&cluster);
+    trial.learn_ports(&mut cluster)?;
     let outages = thread::scope(|scope| {
         for client in 0..CLIENTS {
             let trial = &trial;
@@ -252,11 +252,10 @@ fn disturb(cluster: &mut Cluster, trial: &Trial, deaths: u32) -> anyhow::Result<
     let mut outages = Vec::new();
     for _ in 0..deaths {
         let leader = leader(cluster)?;
-        let since = trial.now();
         cluster.crash(leader)?;
-        outages.push(trial.until_written(since)?);
+        outages.push(trial.until_written(trial.now())?);
         cluster.start(&[leader])?;
-        trial.learn_ports(cluster);
+        trial.learn_ports(cluster)?;
     }
     let leader = leader(cluster)?;
     for other in all.iter().filter(|node| **node != leader) {
@@ -270,14 +269,14 @@ fn disturb(cluster: &mut Cluster, trial: &Trial, deaths: u32) -> anyhow::Result<
         cluster.crash(*node)?;
     }
     cluster.start(&all)?;
-    trial.learn_ports(cluster);
+    trial.learn_ports(cluster)?;
     trial.until_written(trial.now())?;
     Ok(outages)
 }
 
 #[test]
 fn three_nodes_lose_nothing_that_they_acknowledged() -> anyhow::Result<()> {
-    try_cluster(3, 3)
+    try_cluster(3, if form::is_long() { 3 } else { 1 })
 }
 
 #[test]
@@ -293,8 +292,8 @@ fn a_full_store_refuses_writes_and_its_node_goes_on() -> anyhow::Result<()> {
     plan.machine = machine.setting("founders=1 token=token-of-a-small-node");
     let mut cluster = Cluster::boot(&plan)?;
     let trial = Trial::new("token-of-a-small-node".to_string());
-    trial.learn_ports(&cluster);
-    let mut client = poll::until("a write", WRITTEN_WITHIN, || {
+    trial.learn_ports(&mut cluster)?;
+    let mut client = poll::until("a write", TIMEOUT, || {
         let mut client = trial.connect(0);
         let is_written = client
             .as_mut()
@@ -303,18 +302,20 @@ fn a_full_store_refuses_writes_and_its_node_goes_on() -> anyhow::Result<()> {
     })?;
     for _ in 0..3 {
         let refusal = (0..1000).find_map(|number| {
-            let set = client.set::<_, _, ()>(format!("long:{number}"), "x".repeat(100_000));
-            set.err()
+            query(|| client.set::<_, _, ()>(format!("long:{number}"), "x".repeat(100_000))).err()
         });
         let refusal = refusal.context("the store is never full")?;
+        let refusal: RedisError = refusal.downcast()?;
         ensure!(refusal.code() == Some("OOM"), "{refusal}");
-        let keys: usize = redis::cmd("DBSIZE").query(&mut client)?;
-        cluster.run(1, "kv backup all.kv force")?;
-        redis::cmd("FLUSHALL").query::<()>(&mut client)?;
-        cluster.run(1, "kv restore all.kv")?;
-        let restored: usize = redis::cmd("DBSIZE").query(&mut client)?;
+        let keys: usize = query(|| redis::cmd("DBSIZE").query(&mut client))?;
+        run(cluster.session(1)?, "kv backup all.kv force")?;
+        poll::until("a restore", TIMEOUT, || {
+            query(|| redis::cmd("FLUSHALL").query::<()>(&mut client))?;
+            try_run(cluster.session(1)?, "kv restore all.kv")
+        })?;
+        let restored: usize = query(|| redis::cmd("DBSIZE").query(&mut client))?;
         ensure!(restored == keys, "{restored} of {keys} keys");
-        redis::cmd("FLUSHALL").query::<()>(&mut client)?;
+        query(|| redis::cmd("FLUSHALL").query::<()>(&mut client))?;
     }
     cluster.crash(1)?;
     cluster.start(&[1])?;

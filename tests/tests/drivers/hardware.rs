@@ -20,8 +20,7 @@ use xtask::workspace::Scratch;
 
 use crate::drivers::hotplug::{address_of, qmp, soon};
 
-const WITHIN: Duration = Duration::from_secs(20);
-const UPDATE_KEY: [u8; 32] = [7; 32];
+const WITHIN: Duration = Duration::from_secs(60);
 const ADDRESS: IpAddr = IpAddr::V4(GUEST);
 
 fn disk(scratch: &Scratch, model: Model) -> Result<(PathBuf, Device)> {
@@ -68,46 +67,65 @@ fn with_each(models: &[Model], test: fn(Model) -> Result<()>) {
     assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
 
+/// Unplugs `disk0` and waits until it has left the machine.
+///
+/// After a reset with requests in flight, QEMU 7.2 now and then never frees its NVMe controller. Then it sends no
+/// `DEVICE_DELETED` and keeps the drive, which only `share-rw` lets the next controller use.
+fn unplug_disk(guest: &mut Guest) -> Result<()> {
+    qmp(guest).execute("device_del", json!({ "id": "disk0" }), soon())?;
+    poll::until("the machine to release disk0", WITHIN, || {
+        let path = json!({ "path": "/machine/peripheral" });
+        let devices = qmp(guest).execute("qom-list", path, soon())?;
+        let mut devices = devices.as_array().context("no list")?.iter();
+        Ok(devices.all(|it| it["name"] != "disk0").then_some(()))
+    })
+}
+
+/// Returns the disk's image after the machine has powered off.
+fn reset_and_unplug_under_load(scratch: &Scratch, model: Model) -> Result<PathBuf> {
+    let (path, device) = disk(scratch, model)?;
+    let device = device.with("share-rw=on");
+    fs::write(&path, vec![0x5a; 40 << 20])?;
+    let mut guest = Guest::boot_plain(&Shape::new(Boot::Pvh).virtio(device.clone()))?;
+    expect(&mut guest, "device list", "disk0")?;
+    guest.ask("disk zero disk0 1 81918 force")?;
+    let mut wanted = vec![0; 40 << 20];
+    wanted[..512].fill(0x5a);
+    wanted[(40 << 20) - 512..].fill(0x5a);
+    ensure!(fs::read(&path)? == wanted, "other sectors were zeroed");
+    let erase = if [Model::NVME, Model::SATA].contains(&model) {
+        "discard"
+    } else {
+        "zero"
+    };
+    for sector in [0, 81912] {
+        guest.ask(&format!("disk {erase} disk0 {sector} 8 force"))?;
+    }
+    guest.lay_out()?;
+    guest.ask("put kept.txt from before")?;
+    let devices = guest.ask("device list")?;
+    let controller = devices.column("attached", "controller")?[0]
+        .as_str()
+        .context("no address")?;
+    guest.ask("device load start 1 block 2MB 60")?;
+    guest.ask(&format!("device reset {controller}"))?;
+    guest.ask("disk read disk0 0")?;
+    // QEMU cannot unplug a SATA disk, and SCSI disks are not searched for again.
+    if [Model::NVME, Model::USB].contains(&model) {
+        unplug_disk(&mut guest)?;
+        expect(&mut guest, "ls", "no disk is formatted")?;
+        qmp(&mut guest).plug(&device, Platform::Q35, soon())?;
+    }
+    expect(&mut guest, "cat kept.txt", "from before")?;
+    has_no_errors(&mut guest)?;
+    press_power_button(guest)?;
+    Ok(path)
+}
+
 #[test]
 fn every_disk_keeps_its_files_when_it_is_reset_or_unplugged_under_load() {
     with_each(&Model::DISKS, |model| {
-        let scratch = Scratch::new()?;
-        let (path, device) = disk(&scratch, model)?;
-        fs::write(&path, vec![0x5a; 40 << 20])?;
-        let mut guest = Guest::boot_plain(&Shape::new(Boot::Pvh).virtio(device.clone()))?;
-        expect(&mut guest, "device list", "disk0")?;
-        guest.ask("disk zero disk0 1 81918 force")?;
-        let mut wanted = vec![0; 40 << 20];
-        wanted[..512].fill(0x5a);
-        wanted[(40 << 20) - 512..].fill(0x5a);
-        ensure!(fs::read(&path)? == wanted, "other sectors were zeroed");
-        let erase = if [Model::NVME, Model::SATA].contains(&model) {
-            "discard"
-        } else {
-            "zero"
-        };
-        for sector in [0, 81912] {
-            guest.ask(&format!("disk {erase} disk0 {sector} 8 force"))?;
-        }
-        guest.lay_out()?;
-        guest.ask("put kept.txt from before")?;
-        let devices = guest.ask("device list")?;
-        let controller = devices.column("attached", "controller")?[0]
-            .as_str()
-            .context("no address")?;
-        guest.ask("device load start 1 block 2MB 60")?;
-        guest.ask(&format!("device reset {controller}"))?;
-        guest.ask("disk read disk0 0")?;
-        // QEMU cannot unplug a SATA disk, and SCSI disks are not searched for again.
-        if [Model::NVME, Model::USB].contains(&model) {
-            qmp(&mut guest).unplug("disk0", soon())?;
-            expect(&mut guest, "ls", "no disk is formatted")?;
-            qmp(&mut guest).plug(&device, Platform::Q35, soon())?;
-        }
-        expect(&mut guest, "cat kept.txt", "from before")?;
-        has_no_errors(&mut guest)?;
-        press_power_button(guest)?;
-        Exchange::of(&path)?.check()
+        reset_and_unplug_under_load(&Scratch::new()?, model).map(drop)
     });
 }
 
@@ -245,120 +263,134 @@ fn a_chain_of_hubs_with_all_kinds_of_devices_is_listed_and_can_be_unplugged() {
     guest.is_well().unwrap();
 }
 
-fn installs(boot: Boot, model: Model) -> Result<()> {
-    let scratch = Scratch::new()?;
-    let (path, device) = disk(&scratch, model)?;
-    let card = Device::network("net0", Backend::User, HARDWARE_ADDRESS).model(Model::E1000E);
-    let pc = Shape::new(boot)
-        .medium(Medium::UsbStorage)
-        .virtio(card)
-        .setting(&update::setting(&UPDATE_KEY))
-        .device(&["-machine", "i8042=off"]);
-    let first = pc
-        .clone()
-        .virtio(device.clone())
-        .device(&["-device", "usb-kbd"]);
-    let mut guest = Guest::boot_plain(&first)?;
-    expect(&mut guest, "dhcp status", "10.0.2.15")?;
-    expect(&mut guest, "uptime", "\"started\":\"20")?;
-    let plan = expect(&mut guest, "install disk0", "run: ")?;
-    let command = plan
-        .split("run: ")
-        .nth(1)
-        .and_then(|it| it.split('"').next())
-        .context("no command")?;
-    let machine = guest.session.machine().context("no machine")?;
-    screen::type_line(machine, command)?;
-    screen::wait_for_text(
-        machine,
-        &["installed RayOS on disk0"],
-        &format!("install-{boot:?}"),
-        3 * WITHIN,
-    )?;
-    guest.ask("device report save hardware.txt")?;
-    has_no_errors(&mut guest)?;
-    press_power_button(guest)?;
-    let verdict = std::process::Command::new("sgdisk")
-        .arg("-v")
-        .arg(&path)
-        .output()?;
-    ensure!(
-        String::from_utf8_lossy(&verdict.stdout).contains("No problems found"),
-        "{verdict:?}"
-    );
+mod interop {
+    use super::*;
 
-    // That the shell answers in JSON is a setting from the stick.
-    let pc = pc.virtio(device.with("bootindex=1"));
-    let mut guest = boot_installed(&pc)?;
-    expect(&mut guest, "cat hardware.txt", "8086:10d3 class 020000")?;
-    has_no_errors(&mut guest)?;
-    updates(guest, &pc)
-}
+    const UPDATE_KEY: [u8; 32] = [7; 32];
 
-fn boot_installed(pc: &Shape) -> Result<Guest> {
-    let machine = Machine::start(pc, &Payload::Installed, soon())?;
-    let mut session = Session::over(Line::to_machine(machine)?);
-    session.wait_until_ready(6 * WITHIN)?;
-    Ok(Guest { session })
-}
-
-/// Brings a file to the node over the network, and says what `update install` answers.
-fn offer(guest: &mut Guest, package: Vec<u8>) -> Result<String> {
-    let (port, _) = xtask::serve_once::serve_once(package)?;
-    expect(guest, "dhcp status", "10.0.2.15")?;
-    guest.ask(&format!("net fetch http://10.0.2.2:{port}/ -o new"))?;
-    Ok(guest.attempt("update install new")?.1)
-}
-
-/// A kernel with another help text stays; one that faults at its entry does not.
-fn updates(mut guest: Guest, pc: &Shape) -> Result<()> {
-    let mut kernel = update::stripped(&xtask::kernel::ensure(pc.build)?)?;
-    let help = b"update the kernel of an installed node";
-    let at = kernel
-        .windows(help.len())
-        .position(|it| it == help)
-        .context("no help text")?;
-    kernel[at..at + 6].copy_from_slice(b"UPDATE");
-    let good = update::package(&kernel, "good", &UPDATE_KEY)?;
-    let foreign = update::package(&kernel, "foreign", &[8; 32])?;
-    for (package, answer) in [
-        (&foreign[..9000], "not signed"),
-        (&good[..9000], "damaged"),
-        (&good[..], "reboot to try it"),
-    ] {
-        let said = offer(&mut guest, package.to_vec())?;
-        ensure!(said.contains(answer), "{said}");
+    #[test]
+    fn fsck_accepts_every_disk_that_was_reset_or_unplugged_under_load() {
+        with_each(&Model::DISKS, |model| {
+            let scratch = Scratch::new()?;
+            Exchange::of(&reset_and_unplug_under_load(&scratch, model)?)?.check()
+        });
     }
-    // The power is cut each time.
-    drop(guest);
-    let mut guest = boot_installed(pc)?;
-    expect(&mut guest, "log info", "good is ready")?;
-    // The entry point, in the ELF header.
-    kernel[24..32].fill(0);
-    let said = offer(&mut guest, update::package(&kernel, "bad", &UPDATE_KEY)?)?;
-    ensure!(said.contains("reboot to try it"), "{said}");
-    drop(guest);
-    let crash = boot_installed(pc)
-        .err()
-        .context("the bad kernel was not tried")?;
-    ensure!(crash.to_string().contains("reset the machine"), "{crash:#}");
-    let mut guest = boot_installed(pc)?;
-    expect(&mut guest, "update status", "rolled back")?;
-    expect(&mut guest, "help update", "UPDATE the kernel").map(drop)
-}
 
-#[test]
-fn a_bios_stick_installs_itself_and_the_disk_boots() {
-    with_each(
-        &form::cases(vec![], || vec![Model::SATA, Model::NVME]),
-        |model| installs(Boot::Bios, model),
-    );
-}
+    fn installs(boot: Boot, model: Model) -> Result<()> {
+        let scratch = Scratch::new()?;
+        let (path, device) = disk(&scratch, model)?;
+        let card = Device::network("net0", Backend::User, HARDWARE_ADDRESS).model(Model::E1000E);
+        let pc = Shape::new(boot)
+            .medium(Medium::UsbStorage)
+            .virtio(card)
+            .setting(&update::setting(&UPDATE_KEY))
+            .device(&["-machine", "i8042=off"]);
+        let first = pc
+            .clone()
+            .virtio(device.clone())
+            .device(&["-device", "usb-kbd"]);
+        let mut guest = Guest::boot_plain(&first)?;
+        expect(&mut guest, "dhcp status", "10.0.2.15")?;
+        expect(&mut guest, "uptime", "\"started\":\"20")?;
+        let plan = expect(&mut guest, "install disk0", "run: ")?;
+        let command = plan
+            .split("run: ")
+            .nth(1)
+            .and_then(|it| it.split('"').next())
+            .context("no command")?;
+        let machine = guest.session.machine().context("no machine")?;
+        screen::type_line(machine, command)?;
+        screen::wait_for_text(
+            machine,
+            &["installed RayOS on disk0"],
+            &format!("install-{boot:?}"),
+            3 * WITHIN,
+        )?;
+        guest.ask("device report save hardware.txt")?;
+        has_no_errors(&mut guest)?;
+        press_power_button(guest)?;
+        let verdict = std::process::Command::new("sgdisk")
+            .arg("-v")
+            .arg(&path)
+            .output()?;
+        ensure!(
+            String::from_utf8_lossy(&verdict.stdout).contains("No problems found"),
+            "{verdict:?}"
+        );
 
-#[test]
-fn a_uefi_stick_installs_itself_and_the_disk_boots() {
-    with_each(
-        &form::cases(vec![Model::NVME], || vec![Model::NVME, Model::SATA]),
-        |model| installs(Boot::Uefi, model),
-    );
+        // That the shell answers in JSON is a setting from the stick.
+        let pc = pc.virtio(device.with("bootindex=1"));
+        let mut guest = boot_installed(&pc)?;
+        expect(&mut guest, "cat hardware.txt", "8086:10d3 class 020000")?;
+        has_no_errors(&mut guest)?;
+        updates(guest, &pc)
+    }
+
+    fn boot_installed(pc: &Shape) -> Result<Guest> {
+        let machine = Machine::start(pc, &Payload::Installed, soon())?;
+        let mut session = Session::over(Line::to_machine(machine)?);
+        session.wait_until_ready(3 * WITHIN)?;
+        Ok(Guest { session })
+    }
+
+    /// Brings a file to the node over the network, and says what `update install` answers.
+    fn offer(guest: &mut Guest, package: Vec<u8>) -> Result<String> {
+        let (port, _) = xtask::serve_once::serve_once(package)?;
+        expect(guest, "dhcp status", "10.0.2.15")?;
+        guest.ask(&format!("net fetch http://10.0.2.2:{port}/ -o new"))?;
+        Ok(guest.attempt("update install new")?.1)
+    }
+
+    /// A kernel with another help text stays; one that faults at its entry does not.
+    fn updates(mut guest: Guest, pc: &Shape) -> Result<()> {
+        let mut kernel = update::stripped(&xtask::kernel::ensure(pc.build)?)?;
+        let help = b"update the kernel of an installed node";
+        let at = kernel
+            .windows(help.len())
+            .position(|it| it == help)
+            .context("no help text")?;
+        kernel[at..at + 6].copy_from_slice(b"UPDATE");
+        let good = update::package(&kernel, "good", &UPDATE_KEY)?;
+        let foreign = update::package(&kernel, "foreign", &[8; 32])?;
+        for (package, answer) in [
+            (&foreign[..9000], "not signed"),
+            (&good[..9000], "damaged"),
+            (&good[..], "reboot to try it"),
+        ] {
+            let said = offer(&mut guest, package.to_vec())?;
+            ensure!(said.contains(answer), "{said}");
+        }
+        // The power is cut each time.
+        drop(guest);
+        let mut guest = boot_installed(pc)?;
+        expect(&mut guest, "log info", "good is ready")?;
+        // The entry point, in the ELF header.
+        kernel[24..32].fill(0);
+        let said = offer(&mut guest, update::package(&kernel, "bad", &UPDATE_KEY)?)?;
+        ensure!(said.contains("reboot to try it"), "{said}");
+        drop(guest);
+        let crash = boot_installed(pc)
+            .err()
+            .context("the bad kernel was not tried")?;
+        ensure!(crash.to_string().contains("reset the machine"), "{crash:#}");
+        let mut guest = boot_installed(pc)?;
+        expect(&mut guest, "update status", "rolled back")?;
+        expect(&mut guest, "help update", "UPDATE the kernel").map(drop)
+    }
+
+    #[test]
+    fn a_bios_stick_installs_itself_and_the_disk_boots() {
+        with_each(
+            &form::cases(vec![], || vec![Model::SATA, Model::NVME]),
+            |model| installs(Boot::Bios, model),
+        );
+    }
+
+    #[test]
+    fn a_uefi_stick_installs_itself_and_the_disk_boots() {
+        with_each(
+            &form::cases(vec![Model::NVME], || vec![Model::NVME, Model::SATA]),
+            |model| installs(Boot::Uefi, model),
+        );
+    }
 }

@@ -1,7 +1,7 @@
 //! Devices that go, come back, or were never there: the shell works on and says what happened.
 
 use std::io::{Read, Write};
-use std::net::IpAddr;
+use std::net::{IpAddr, Shutdown};
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
@@ -69,7 +69,7 @@ fn a_network_device_that_is_unplugged_works_again_when_it_is_back() {
     qmp(&mut guest).unplug("net0", soon()).unwrap();
     expect_devices(&mut guest, before - 1).unwrap();
     says_what_is_gone(&mut guest).unwrap();
-    let (ok, said) = guest.attempt(&format!("net ping {HOST}")).unwrap();
+    let (ok, said) = guest.attempt(&format!("net ping {HOST} 1")).unwrap();
     assert!(!ok, "{said}");
 
     qmp(&mut guest)
@@ -101,26 +101,27 @@ fn a_device_that_is_unplugged_in_a_transfer_leaves_a_working_shell() {
     let lab = Lab::new().unwrap();
     let mut guest = Guest::boot(&lab.shape()).unwrap();
     guest.expect_reachable(&lab, ADDRESS).unwrap();
-    let stream = host::connect(&lab, ADDRESS, 19).unwrap();
-    let reader = std::thread::spawn(move || {
-        let mut stream = stream;
-        // Ends with the silence or with the machine, whichever is first.
-        let _ = stream.set_read_timeout(Some(Duration::from_secs(5)));
-        let mut buffer = [0; 65536];
-        let mut bytes = 0;
-        while let Ok(count @ 1..) = std::io::Read::read(&mut stream, &mut buffer) {
-            bytes += count;
-        }
-        bytes
-    });
+    let mut stream = host::connect(&lab, ADDRESS, 19).unwrap();
+    stream.read_exact(&mut [0]).unwrap();
+    let mut rest = stream.try_clone().unwrap();
+    let reader = std::thread::spawn(move || std::io::copy(&mut rest, &mut std::io::sink()));
     poll::until("bytes of the transfer", NOTICED_WITHIN, || {
         let sent = guest.service("chargen", "sent_bytes")?.as_u64();
         Ok((sent > Some(100_000)).then_some(()))
     })
     .unwrap();
     qmp(&mut guest).unplug("net0", soon()).unwrap();
-    assert!(reader.join().unwrap() > 0);
+    stream.shutdown(Shutdown::Read).unwrap();
+    reader.join().unwrap().unwrap();
     guest.is_well().unwrap();
+}
+
+/// Waits until a ping of the host succeeds, or until one fails.
+fn expect_ping(guest: &mut Guest, succeeds: bool) -> anyhow::Result<()> {
+    poll::until("the ping's result", NOTICED_WITHIN, || {
+        let (is_ok, _) = guest.attempt(&format!("net ping {HOST} 1"))?;
+        Ok((is_ok == succeeds).then_some(()))
+    })
 }
 
 #[test]
@@ -129,14 +130,10 @@ fn a_cable_that_is_pulled_is_noticed_and_so_is_its_return() {
     let mut guest = Guest::boot(&lab.shape()).unwrap();
     guest.expect_reachable(&lab, ADDRESS).unwrap();
     qmp(&mut guest).set_link("net0", false, soon()).unwrap();
-    poll::until("a ping that fails", NOTICED_WITHIN, || {
-        let (is_answered, said) = guest.attempt(&format!("net ping {HOST}"))?;
-        Ok((!is_answered).then_some(said))
-    })
-    .unwrap();
+    expect_ping(&mut guest, false).unwrap();
     qmp(&mut guest).set_link("net0", true, soon()).unwrap();
     guest.expect_reachable(&lab, ADDRESS).unwrap();
-    guest.ask(&format!("net ping {HOST}")).unwrap();
+    expect_ping(&mut guest, true).unwrap();
     guest.is_well().unwrap();
 }
 
@@ -329,7 +326,7 @@ fn a_device_that_was_never_there_stops_nothing() {
 #[test]
 fn without_a_network_the_commands_say_so() {
     let mut guest = Guest::boot(&Shape::new(Boot::Pvh)).unwrap();
-    let (ok, said) = guest.attempt(&format!("net ping {HOST}")).unwrap();
+    let (ok, said) = guest.attempt(&format!("net ping {HOST} 1")).unwrap();
     assert!(!ok, "{said}");
     guest.is_well().unwrap();
 }

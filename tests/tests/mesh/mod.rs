@@ -1,5 +1,4 @@
 //! Load balancers and the service mesh.
 
-mod clients;
+mod interop;
 mod pressure;
-mod tls;

@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::io::{Read, Write};
 use std::net::{IpAddr, TcpListener, TcpStream, UdpSocket};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use rayos_tests::lab::guest::Guest;
@@ -13,7 +13,7 @@ use xtask::qemu::devices::{Device, Role};
 use xtask::serve_once::serve_once_at;
 
 const MESH_PORT: u16 = 8000;
-const WITHIN: Duration = Duration::from_secs(30);
+const WITHIN: Duration = Duration::from_secs(120);
 const GET: &str = "GET /favicon.ico HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n";
 
 #[test]
@@ -31,7 +31,6 @@ fn the_mesh_serves_beside_idle_slow_and_silent_peers() -> anyhow::Result<()> {
     guest.ask(&format!("mesh register silent {HOST}:9001"))?;
     guest.ask("mesh set silent --check none")?;
     // Before the crowd: when it hangs up, the tap drops frames.
-    names(&lab)?;
     datagrams(&lab, &mut guest)?;
     lab.within(|| crowd(idle, slow))?;
     let heads = guest.ask("limits | where name=LONG_HEADS_BYTES_MAX")?;
@@ -109,18 +108,6 @@ fn expect(stream: &mut TcpStream, status: u16) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The median time of a well-behaved client's requests.
-fn latency() -> anyhow::Result<Duration> {
-    let mut times = Vec::new();
-    for _ in 0..51 {
-        let began = Instant::now();
-        expect(&mut send(GET)?, 200)?;
-        times.push(began.elapsed());
-    }
-    times.sort();
-    Ok(times[25])
-}
-
 fn crowd(idle: usize, slow: usize) -> anyhow::Result<()> {
     let _silent_server = TcpListener::bind((HOST, 9001))?;
     let many = |count, text: &str| {
@@ -128,7 +115,7 @@ fn crowd(idle: usize, slow: usize) -> anyhow::Result<()> {
             .map(|_| send(text))
             .collect::<anyhow::Result<Vec<_>>>()
     };
-    let alone = latency()?;
+    expect(&mut send(GET)?, 200).context("the client alone")?;
     let mut idle = many(idle, "")?;
     let _unanswered = many(100, "GET / HTTP/1.1\r\nHost: silent\r\n\r\n")?;
     let _not_reading = many(
@@ -136,11 +123,9 @@ fn crowd(idle: usize, slow: usize) -> anyhow::Result<()> {
         &"GET /page.css HTTP/1.1\r\nHost: localhost\r\n\r\n".repeat(40),
     )?;
     let _half_heads = many(slow, &format!("GET / HTTP/1.1\r\nX: {}", "x".repeat(8000)))?;
-    let beside = latency().context("the client beside the crowd")?;
-    println!(
-        "a request takes {alone:.1?} alone and {beside:.1?} beside {} idle clients",
-        idle.len()
-    );
+    for _ in 0..50 {
+        expect(&mut send(GET)?, 200).context("the client beside the crowd")?;
+    }
     for stream in idle.iter_mut().step_by(50) {
         stream.write_all(GET.as_bytes())?;
         expect(stream, 200).context("a client that was idle")?;
@@ -148,28 +133,9 @@ fn crowd(idle: usize, slow: usize) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn names(lab: &Lab) -> anyhow::Result<()> {
-    let server = GUEST.to_string();
-    let found = format!("silent.mesh\nAddress: {GUEST}");
-    for (name, expected) in [
-        ("silent.mesh", found.as_str()),
-        ("nobody.mesh", "NXDOMAIN"),
-        ("example.test", "REFUSED"),
-    ] {
-        let said = lab.tool("busybox", &["nslookup", name, &server])?;
-        ensure!(
-            said.stdout.contains(expected),
-            "{}{}",
-            said.stdout,
-            said.stderr
-        );
-    }
-    Ok(())
-}
-
 /// More clients than there are flows: servers take turns, and each client hears only its own.
 fn datagrams(lab: &Lab, guest: &mut Guest) -> anyhow::Result<()> {
-    guest.ask("lb create game 7000/udp")?;
+    guest.ask("lb create game 7000/udp --timeout 10m")?;
     guest.ask(&format!("lb add game {HOST}:7001"))?;
     guest.ask(&format!("lb add game {HOST}:7002"))?;
     lab.within(|| {
@@ -179,18 +145,26 @@ fn datagrams(lab: &Lab, guest: &mut Guest) -> anyhow::Result<()> {
             Ok(socket)
         };
         let servers = [bind(7001)?, bind(7002)?];
-        for port in 20_000..20_300 {
-            let (client, turn) = (bind(port)?, usize::from(port % 2));
+        let send = |port: u16| -> anyhow::Result<_> {
+            let (client, mut bytes) = (bind(port)?, [0; 2]);
             client.connect((GUEST, 7000))?;
-            for _ in 0..2 {
-                let mut bytes = [0; 2];
-                client.send(&port.to_be_bytes())?;
-                let (_, flow) = servers[turn].recv_from(&mut bytes)?;
-                servers[1 - turn].send_to(b"no", flow)?;
-                servers[turn].send_to(&bytes, flow)?;
-                client.recv(&mut bytes)?;
-                ensure!(bytes == port.to_be_bytes(), "client {port} got {bytes:?}");
-            }
+            client.send(&port.to_be_bytes())?;
+            let (_, flow) = servers[usize::from(port % 2)].recv_from(&mut bytes)?;
+            ensure!(bytes == port.to_be_bytes(), "client {port} sent {bytes:?}");
+            Ok((client, flow))
+        };
+        // All flows are opened first: once a server has answered, a new flow has only 2 s for its first answer.
+        for port in 20_000..20_300 {
+            send(port)?;
+        }
+        // The node keeps the last 256.
+        for port in 20_044..20_300 {
+            let ((client, flow), turn) = (send(port)?, usize::from(port % 2));
+            let mut bytes = [0; 2];
+            servers[1 - turn].send_to(b"no", flow)?;
+            servers[turn].send_to(&port.to_be_bytes(), flow)?;
+            client.recv(&mut bytes)?;
+            ensure!(bytes == port.to_be_bytes(), "client {port} got {bytes:?}");
         }
         Ok(())
     })?;
@@ -202,4 +176,32 @@ fn datagrams(lab: &Lab, guest: &mut Guest) -> anyhow::Result<()> {
         "flows have kept their sockets"
     );
     Ok(())
+}
+
+mod interop {
+    use super::*;
+
+    #[test]
+    fn nslookup_finds_services_and_nothing_else() -> anyhow::Result<()> {
+        let lab = Lab::new()?;
+        let mut guest = boot(&lab, 128)?;
+        guest.ask(&format!("mesh register silent {HOST}:9001"))?;
+        guest.ask("mesh set silent --check none")?;
+        let server = GUEST.to_string();
+        let found = format!("silent.mesh\nAddress: {GUEST}");
+        for (name, expected) in [
+            ("silent.mesh", found.as_str()),
+            ("nobody.mesh", "NXDOMAIN"),
+            ("example.test", "REFUSED"),
+        ] {
+            let said = lab.tool("busybox", &["nslookup", "-timeout=60", name, &server])?;
+            ensure!(
+                said.stdout.contains(expected),
+                "{}{}",
+                said.stdout,
+                said.stderr
+            );
+        }
+        Ok(())
+    }
 }

@@ -1,97 +1,109 @@
 //! Somebody holds thousands of connections and floods the port; somebody else is served meanwhile.
+//!
+//! QEMU counts instructions (`-icount`): a nanosecond of the guest's busy time is one instruction, on any host.
 
 use std::io::{Read, Write};
 use std::net::{IpAddr, Ipv4Addr, SocketAddrV4, TcpStream};
-use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use rayos_kernel::base::prng::Prng;
 use rayos_kernel::net::checksum::Sum;
-use rayos_tests::form;
 use rayos_tests::lab::guest::Guest;
 use rayos_tests::lab::{BRIDGE, GUEST, HOST, Lab, PREFIX};
+use rayos_tests::report::Report;
+use rayos_tests::{form, poll};
 use rustix::net::{AddressFamily, SendFlags, SocketType, ipproto};
+use xtask::shape_options::COUNT_INSTRUCTIONS;
 
 const PORT: u16 = 80;
 const ATTACKER: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 66);
 /// Connections that the attacker holds, in three kinds.
 const HELD: usize = 5000;
 const THREADS: usize = 8;
-/// Requests for a connection from addresses that never answer.
-const SYNS_A_SECOND: u32 = 2500;
-const SYNS_A_SECOND_LONG: u32 = 5000;
-/// On a shared host, the rate varies by a third between phases of 3 s, also without an attack.
-const ATTEMPTS: usize = 3;
-/// A client that waits for so long was not served.
-const SERVED_WITHIN: Duration = Duration::from_secs(5);
+/// SYNs from addresses that never answer, for each request of the good client.
+const SYNS_PER_REQUEST: usize = 6;
+/// The web server takes a connection for stalled after this time without progress.
+const STALLED_AFTER_NS: u64 = 250_000_000;
+const WITHIN: Duration = Duration::from_secs(120);
 const GET: &str = "GET / HTTP/1.1\r\nHost: rayos\r\n";
 /// Unread answers that no socket's buffer holds.
 const UNREAD: usize = 40;
 
 #[test]
-fn a_good_client_keeps_half_of_its_requests_while_another_attacks() {
-    if !form::is_long() {
-        form::say_skipped(
-            "3 of 20 s a phase, 2,500 of 5,000 SYN/s; `cargo xtask test --long` does all",
-        );
-    }
-    assert!(
-        (0..ATTEMPTS).any(|_| share_kept_in_an_attack() >= 0.5),
-        "the client kept less than half in each of {ATTEMPTS} attacks"
-    );
-}
-
-/// Attacks a new machine; returns the share of its rate that the client keeps during the attack and after it.
-fn share_kept_in_an_attack() -> f64 {
-    let (span, syns) = match form::is_long() {
-        true => (Duration::from_secs(20), SYNS_A_SECOND_LONG),
-        false => (Duration::from_secs(3), SYNS_A_SECOND),
-    };
-    let lab = Lab::new().unwrap();
-    let mut guest = Guest::boot(&lab.shape().memory_mib(1024)).unwrap();
-    guest.expect_reachable(&lab, IpAddr::V4(GUEST)).unwrap();
+fn an_attack_at_most_doubles_the_instructions_for_a_request() -> anyhow::Result<()> {
+    let lab = Lab::new()?;
+    let shape = lab.shape().cores(1).memory_mib(1024);
+    let mut guest = Guest::boot(&shape.device(&COUNT_INSTRUCTIONS))?;
+    guest.expect_reachable(&lab, IpAddr::V4(GUEST))?;
     let address = format!("{ATTACKER}/{PREFIX} dev {BRIDGE}");
-    lab.namespace().ip(&format!("addr add {address}")).unwrap();
+    lab.namespace().ip(&format!("addr add {address}"))?;
+    // Frames that the tap drops would be retransmitted during a measurement.
+    lab.namespace().ip("link set tap0 txqueuelen 20000")?;
+    // Hashing its own code would count as work of the first requests.
+    poll::until("the kernel to measure itself", WITHIN, || {
+        let report = guest.ask("tpm | where phase=kernel")?;
+        Ok((report.column("phases", "state")? == ["measured"]).then_some(()))
+    })?;
 
-    let before = requests(&lab, span).unwrap();
-    let held = hold(&lab).unwrap();
-    let during = thread::scope(|scope| {
-        let (end, is_over) = mpsc::channel();
-        let flood = scope.spawn(|| flood(&lab, syns, is_over));
-        let during = requests(&lab, span);
-        drop(end);
-        println!("{:.0} SYN/s beside them", flood.join().unwrap().unwrap());
-        during.unwrap()
-    });
-    let sockets = guest.ask("net sockets").unwrap();
+    let before = instructions_per_request(&lab, &mut guest, 0)?;
+    let held = hold(&lab)?;
+    wait_until_stalled(&mut guest)?;
+    let beside = instructions_per_request(&lab, &mut guest, 0)?;
+    let flooded = instructions_per_request(&lab, &mut guest, SYNS_PER_REQUEST)?;
+    let sockets = guest.ask("net sockets")?;
+    ensure!(sockets.number("tcp", "connections")? >= (HELD / 3) as u64);
+    ensure!(sockets.number("tcp refusals", "syn_cookies_sent")? > 0);
     // The attacker vanishes: nothing of it arrives any more, no end and no reset.
-    lab.namespace().ip(&format!("addr del {address}")).unwrap();
+    lab.namespace().ip(&format!("addr del {address}"))?;
     drop(held);
-    let after = requests(&lab, span).unwrap();
-    println!("requests/s: {before:.0} before, {during:.0} during the attack, {after:.0} after it");
-    println!("in the attack: {:?}", sockets.fields("tcp").unwrap());
-    guest.is_well().unwrap();
-    during.min(after) / before
+    let after = instructions_per_request(&lab, &mut guest, 0)?;
+    println!("instructions: {before} before, {beside} beside, {flooded} flooded, {after} after");
+    ensure!(beside.max(flooded).max(after) <= 2 * before);
+    guest.is_well()
 }
 
-/// Requests a second of a client that opens a connection for each; every one must be served.
-fn requests(lab: &Lab, span: Duration) -> anyhow::Result<f64> {
-    lab.within(|| {
-        let (began, mut count) = (Instant::now(), 0);
-        while began.elapsed() < span {
-            let asked = ask().with_context(|| format!("request {count}"));
-            asked?;
-            count += 1;
+/// A column of the only core's row in `cpu`.
+fn core_time_ns(report: &Report, column: &str) -> anyhow::Result<u64> {
+    report.column("cores", column)?[0]
+        .as_u64()
+        .context("no time")
+}
+
+/// Waits until the server has answered all that it is going to, and has set the attacker's connections aside.
+fn wait_until_stalled(guest: &mut Guest) -> anyhow::Result<()> {
+    let (mut last_count, mut since_ns) = (0, 0);
+    poll::until("the attacker's connections to stall", WITHIN, || {
+        let count = guest.ask("api status")?.number("requests", "requests")?;
+        let now_ns = core_time_ns(&guest.ask("cpu")?, "idle_ns")?;
+        if count != last_count {
+            (last_count, since_ns) = (count, now_ns);
         }
-        Ok(f64::from(count) / began.elapsed().as_secs_f64())
+        Ok((now_ns - since_ns > STALLED_AFTER_NS).then_some(()))
     })
+}
+
+/// Opens a connection for each request, after `syns` forged SYNs; every request must be served.
+fn instructions_per_request(lab: &Lab, guest: &mut Guest, syns: usize) -> anyhow::Result<u64> {
+    let requests = if form::is_long() { 5000 } else { 300 };
+    let start = core_time_ns(&guest.ask("cpu")?, "busy_ns")?;
+    lab.within(|| {
+        let raw = rustix::net::socket(AddressFamily::INET, SocketType::RAW, Some(ipproto::RAW))?;
+        let (to, mut prng) = (SocketAddrV4::new(GUEST, 0), Prng::new(1));
+        (0..requests).try_for_each(|number| {
+            for _ in 0..syns {
+                rustix::net::sendto(&raw, &syn(&mut prng), SendFlags::empty(), &to)?;
+            }
+            ask().with_context(|| format!("request {number}"))
+        })
+    })?;
+    Ok((core_time_ns(&guest.ask("cpu")?, "busy_ns")? - start) / requests)
 }
 
 fn ask() -> anyhow::Result<()> {
     let mut stream = connect(HOST)?;
-    stream.set_read_timeout(Some(SERVED_WITHIN))?;
+    stream.set_read_timeout(Some(WITHIN))?;
     write!(stream, "{GET}Connection: close\r\n\r\n")?;
     let mut answer = String::new();
     stream.read_to_string(&mut answer)?;
@@ -104,15 +116,14 @@ fn connect(source: Ipv4Addr) -> anyhow::Result<TcpStream> {
     let socket = rustix::net::socket(AddressFamily::INET, SocketType::STREAM, None)?;
     rustix::net::bind(&socket, &SocketAddrV4::new(source, 0))?;
     let stream = TcpStream::from(socket);
-    stream.set_write_timeout(Some(SERVED_WITHIN))?;
+    stream.set_write_timeout(Some(WITHIN))?;
     rustix::net::connect(&stream, &SocketAddrV4::new(GUEST, PORT))?;
     Ok(stream)
 }
 
 /// Opens the attacker's connections: silent ones, some in the middle of a request, some that read no answer.
 fn hold(lab: &Lab) -> anyhow::Result<Vec<TcpStream>> {
-    let began = Instant::now();
-    let held = lab.within(|| {
+    lab.within(|| {
         thread::scope(|scope| {
             let threads: Vec<_> = (0..THREADS)
                 .map(|_| scope.spawn(|| (0..HELD / THREADS).map(hold_one).collect()))
@@ -124,9 +135,7 @@ fn hold(lab: &Lab) -> anyhow::Result<Vec<TcpStream>> {
             }
             Ok(held)
         })
-    })?;
-    println!("{} connections in {:.1?}", held.len(), began.elapsed());
-    Ok(held)
+    })
 }
 
 fn hold_one(number: usize) -> anyhow::Result<TcpStream> {
@@ -140,25 +149,6 @@ fn hold_one(number: usize) -> anyhow::Result<TcpStream> {
     // The machine may have had enough of it already.
     let _ = stream.write_all(said.as_bytes());
     Ok(stream)
-}
-
-/// Sends so many SYNs a second until the other end of the channel is gone, and says how many it were.
-fn flood(lab: &Lab, syns: u32, is_over: Receiver<()>) -> anyhow::Result<f64> {
-    lab.within(move || {
-        let raw = rustix::net::socket(AddressFamily::INET, SocketType::RAW, Some(ipproto::RAW))?;
-        let to = SocketAddrV4::new(GUEST, 0);
-        let mut prng = Prng::new(1);
-        let (began, mut count) = (Instant::now(), 0);
-        while is_over.recv_timeout(Duration::from_millis(1)) == Err(RecvTimeoutError::Timeout) {
-            let due = began.elapsed().as_secs_f64() * f64::from(syns);
-            while f64::from(count) < due {
-                // What the network does not take is lost, as anywhere.
-                let _ = rustix::net::sendto(&raw, &syn(&mut prng), SendFlags::DONTWAIT, &to);
-                count += 1;
-            }
-        }
-        Ok(f64::from(count) / began.elapsed().as_secs_f64())
-    })
 }
 
 /// A request for a connection from somewhere on the link or behind the router, where nobody is. The host's kernel sums

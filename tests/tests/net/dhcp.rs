@@ -8,19 +8,16 @@ use anyhow::Context;
 use rayos_tests::form;
 use rayos_tests::lab::dhcp_server::{DhcpServer, FIRST, LAST};
 use rayos_tests::lab::guest::Guest;
-use rayos_tests::lab::server::Server;
 use rayos_tests::lab::{HOST, Lab};
 use rayos_tests::poll;
 use xtask::qemu::devices::{Backend, Device, HARDWARE_ADDRESS};
 use xtask::qemu::{Boot, Shape};
 
-/// A search, a probe and a slow machine; udhcpd alone thinks for two seconds.
-const LEASED_WITHIN: Duration = Duration::from_secs(60);
-/// A wait of ten seconds after a DECLINE, and a search.
-const REPLACED_WITHIN: Duration = Duration::from_secs(90);
+/// Longer than the minute after which a lost request to extend a lease is repeated.
+const LEASED_WITHIN: Duration = Duration::from_secs(120);
 /// The port's own, and one of each tenant.
 const CLIENTS: usize = 8;
-const LOGGED_WITHIN: Duration = Duration::from_secs(30);
+const LOGGED_WITHIN: Duration = Duration::from_secs(60);
 /// dnsmasq gives no shorter lease; T1 and T2 can be chosen.
 const DNSMASQ_LEASE_SECONDS: u32 = 120;
 
@@ -34,11 +31,11 @@ fn client(guest: &mut Guest, key: &str) -> anyhow::Result<String> {
         .map_or_else(|| value.to_string(), String::from))
 }
 
-fn expect_state(guest: &mut Guest, state: &str, within: Duration) {
+fn expect_state(guest: &mut Guest, states: &[&str], within: Duration) {
     let mut last = String::new();
-    poll::until(&format!("a client that is {state}"), within, || {
+    poll::until(&format!("a client in one of {states:?}"), within, || {
         last = client(guest, "state")?;
-        Ok((last == state).then_some(()))
+        Ok(states.contains(&last.as_str()).then_some(()))
     })
     .with_context(|| format!("it is {last}"))
     .unwrap();
@@ -46,10 +43,18 @@ fn expect_state(guest: &mut Guest, state: &str, within: Duration) {
 
 /// Waits for a lease, and returns its address.
 fn leased(guest: &mut Guest, within: Duration) -> Ipv4Addr {
-    expect_state(guest, "bound", within);
-    let address = client(guest, "address").unwrap();
-    let address = address.split('/').next().unwrap_or_default();
-    address.parse().unwrap()
+    poll::until("a lease", within, || {
+        let report = guest.ask("dhcp status")?;
+        let client = report.fields("client")?;
+        if client["state"] != "bound" {
+            return Ok(None);
+        }
+        let address = client["address"]
+            .as_str()
+            .and_then(|it| it.split('/').next());
+        Ok(Some(address.context("no address")?.parse()?))
+    })
+    .unwrap()
 }
 
 /// How often an event stands in the history, repetitions included.
@@ -74,13 +79,12 @@ fn is_of_the_pool(address: Ipv4Addr) -> bool {
     (FIRST..=LAST).contains(&address)
 }
 
-fn dnsmasq_with_timers(lab: &Lab, renew: u32, rebind: u32, extra: &[&str]) -> DhcpServer {
+fn dnsmasq_with_timers(lab: &Lab, renew: u32, rebind: u32) -> DhcpServer {
     let timers = [
         format!("--dhcp-option=option:T1,{renew}"),
         format!("--dhcp-option=option:T2,{rebind}"),
     ];
-    let mut options: Vec<&str> = timers.iter().map(String::as_str).collect();
-    options.extend(extra);
+    let options = timers.each_ref().map(String::as_str);
     DhcpServer::dnsmasq(lab, DNSMASQ_LEASE_SECONDS, &options).unwrap()
 }
 
@@ -103,15 +107,6 @@ fn qemu_s_own_server_gives_a_lease() {
     guest.is_well().unwrap();
 }
 
-/// chrony with the host's clock, which it does not touch.
-fn time_server(lab: &Lab) -> anyhow::Result<Server> {
-    let pid = lab.scratch().path().join("chronyd.pid");
-    let pid = format!("pidfile {}", pid.display());
-    let settings = ["local stratum 10", "allow all", "cmdport 0", &pid];
-    let arguments = ["-d", "-x", "-u", "root"].into_iter().chain(settings);
-    Server::start(lab, "chronyd", "chronyd", arguments)
-}
-
 #[test]
 fn dnsmasq_s_log_shows_all_that_a_user_asks_for() {
     let lab = Lab::new().unwrap();
@@ -123,16 +118,9 @@ fn dnsmasq_s_log_shows_all_that_a_user_asks_for() {
         "--dhcp-option=option:classless-static-route,192.0.2.0/24,10.77.0.9,0.0.0.0/0,10.77.0.1",
     ];
     let mut dhcp = DhcpServer::dnsmasq(&lab, DNSMASQ_LEASE_SECONDS, &options).unwrap();
-    let _chrony = time_server(&lab).unwrap();
     let mut guest = Guest::boot_plain(&lab.shape()).unwrap();
     let address = leased(&mut guest, LEASED_WITHIN);
     assert!(is_of_the_pool(address));
-    poll::until("the time of chrony", LEASED_WITHIN, || {
-        let date = guest.ask("date")?;
-        let source = date.fields("date")?.get("source").cloned();
-        Ok((source == Some(format!("ntp {HOST}").into())).then_some(()))
-    })
-    .unwrap();
     for (key, value) in [
         ("server", HOST.to_string()),
         ("gateway", HOST.to_string()),
@@ -188,35 +176,15 @@ fn eight_clients_side_by_side_have_eight_addresses() {
 }
 
 #[test]
-fn udhcpd_gives_a_lease_that_is_renewed_at_t1_and_ends_without_the_server() {
-    let lab = Lab::new().unwrap();
-    let mut dhcp = DhcpServer::udhcpd(&lab, 6, "").unwrap();
-    let mut guest = Guest::boot_plain(&lab.shape()).unwrap();
-    let address = leased(&mut guest, LEASED_WITHIN);
-    assert!(is_of_the_pool(address));
-    let acknowledged = format!("sending ACK to {address}");
-    dhcp.server
-        .expect_count(&acknowledged, 3, LEASED_WITHIN)
-        .unwrap();
-    // The last one may still be on its way.
-    assert!(times(&mut guest, "lease extended") >= 1);
-    dhcp.server.stop();
-    expect_state(&mut guest, "selecting", LEASED_WITHIN);
-    assert_eq!(client(&mut guest, "address").unwrap(), "none");
-    assert_eq!(times(&mut guest, "lease expired"), 1);
-    guest.is_well().unwrap();
-}
-
-#[test]
 fn a_server_that_was_away_at_t1_extends_the_lease_at_t2() {
     let lab = Lab::new().unwrap();
-    let mut dhcp = dnsmasq_with_timers(&lab, 3, 9, &[]);
+    let mut dhcp = dnsmasq_with_timers(&lab, 3, 6);
     let mut guest = Guest::boot_plain(&lab.shape()).unwrap();
     let address = leased(&mut guest, LEASED_WITHIN);
     dhcp.server.stop();
-    expect_state(&mut guest, "renewing", LEASED_WITHIN);
+    expect_state(&mut guest, &["renewing", "rebinding"], LEASED_WITHIN);
     // The next question goes to all, at T2: renewals are a minute apart.
-    let mut again = dnsmasq_with_timers(&lab, 60, 90, &[]);
+    let mut again = dnsmasq_with_timers(&lab, 60, 90);
     let acknowledged = format!("DHCPACK(bridge0) {address}");
     again.server.expect(&acknowledged, LEASED_WITHIN).unwrap();
     assert_eq!(leased(&mut guest, LEASED_WITHIN), address);
@@ -226,7 +194,7 @@ fn a_server_that_was_away_at_t1_extends_the_lease_at_t2() {
 #[test]
 fn a_refused_renewal_takes_the_address_and_brings_another() {
     let lab = Lab::new().unwrap();
-    let mut dhcp = dnsmasq_with_timers(&lab, 5, 60, &[]);
+    let mut dhcp = DhcpServer::dnsmasq(&lab, DNSMASQ_LEASE_SECONDS, &[]).unwrap();
     let mut guest = Guest::boot_plain(&lab.shape()).unwrap();
     let address = leased(&mut guest, LEASED_WITHIN);
     dhcp.server.stop();
@@ -238,15 +206,15 @@ fn a_refused_renewal_takes_the_address_and_brings_another() {
     guest.ask("dhcp renew").unwrap();
     let refused = format!("DHCPNAK(bridge0) {address}");
     other.server.expect(&refused, LOGGED_WITHIN).unwrap();
-    let next = leased(&mut guest, REPLACED_WITHIN);
+    other.server.expect("DHCPACK", LOGGED_WITHIN).unwrap();
+    let next = leased(&mut guest, LEASED_WITHIN);
     assert!(is_of_the_pool(next) && next != address);
 }
 
 #[test]
 fn an_address_that_another_station_has_is_declined() {
     let lab = Lab::new().unwrap();
-    // A server that asks the link itself would not offer it.
-    let mut dhcp = DhcpServer::dnsmasq(&lab, DNSMASQ_LEASE_SECONDS, &["--no-ping"]).unwrap();
+    let mut dhcp = DhcpServer::dnsmasq(&lab, DNSMASQ_LEASE_SECONDS, &[]).unwrap();
     let mut guest = Guest::boot_plain(&lab.shape()).unwrap();
     let address = leased(&mut guest, LEASED_WITHIN);
     guest.ask("dhcp release").unwrap();
@@ -259,7 +227,7 @@ fn an_address_that_another_station_has_is_declined() {
     guest.ask("dhcp renew").unwrap();
     let declined = format!("DHCPDECLINE(bridge0) {address}");
     dhcp.server.expect(&declined, LOGGED_WITHIN).unwrap();
-    let next = leased(&mut guest, REPLACED_WITHIN);
+    let next = leased(&mut guest, LEASED_WITHIN);
     assert!(is_of_the_pool(next) && next != address);
     assert_eq!(times(&mut guest, "decline sent"), 1);
 }
@@ -274,11 +242,64 @@ fn without_any_server_there_is_a_link_local_address() {
     }
     let lab = Lab::new().unwrap();
     let mut guest = Guest::boot_plain(&lab.shape()).unwrap();
-    poll::until("an address of 169.254.0.0/16", REPLACED_WITHIN, || {
+    poll::until("an address of 169.254.0.0/16", LEASED_WITHIN, || {
         let address = client(&mut guest, "address")?;
         Ok(address.starts_with("169.254.").then_some(()))
     })
     .unwrap();
     let _server = DhcpServer::dnsmasq(&lab, DNSMASQ_LEASE_SECONDS, &[]).unwrap();
-    assert!(is_of_the_pool(leased(&mut guest, REPLACED_WITHIN)));
+    assert!(is_of_the_pool(leased(&mut guest, LEASED_WITHIN)));
+}
+
+mod interop {
+    use rayos_tests::lab::server::Server;
+
+    use super::*;
+
+    /// chrony with the host's clock, which it does not touch.
+    fn time_server(lab: &Lab) -> anyhow::Result<Server> {
+        let pid = lab.scratch().path().join("chronyd.pid");
+        let pid = format!("pidfile {}", pid.display());
+        let settings = ["local stratum 10", "allow all", "cmdport 0", &pid];
+        let arguments = ["-d", "-x", "-u", "root"].into_iter().chain(settings);
+        Server::start(lab, "chronyd", "chronyd", arguments)
+    }
+
+    #[test]
+    fn the_time_server_of_a_lease_sets_the_clock() {
+        let lab = Lab::new().unwrap();
+        let options = ["--dhcp-option=option:ntp-server,10.77.0.1"];
+        let _dhcp = DhcpServer::dnsmasq(&lab, DNSMASQ_LEASE_SECONDS, &options).unwrap();
+        let _chrony = time_server(&lab).unwrap();
+        let mut guest = Guest::boot_plain(&lab.shape()).unwrap();
+        poll::until("the time of chrony", LEASED_WITHIN, || {
+            let date = guest.ask("date")?;
+            let source = date.fields("date")?.get("source").cloned();
+            Ok((source == Some(format!("ntp {HOST}").into())).then_some(()))
+        })
+        .unwrap();
+    }
+
+    #[test]
+    fn udhcpd_gives_a_lease_that_is_renewed_at_t1_and_ends_without_the_server() {
+        let lab = Lab::new().unwrap();
+        let mut dhcp = DhcpServer::udhcpd(&lab, 6, "").unwrap();
+        let mut guest = Guest::boot_plain(&lab.shape()).unwrap();
+        let address = leased(&mut guest, LEASED_WITHIN);
+        assert!(is_of_the_pool(address));
+        let acknowledged = format!("sending ACK to {address}");
+        dhcp.server
+            .expect_count(&acknowledged, 3, LEASED_WITHIN)
+            .unwrap();
+        poll::until("a renewal", LEASED_WITHIN, || {
+            Ok((times(&mut guest, "lease extended") >= 1).then_some(()))
+        })
+        .unwrap();
+        dhcp.server.stop();
+        expect_state(&mut guest, &["selecting"], LEASED_WITHIN);
+        assert_eq!(client(&mut guest, "address").unwrap(), "none");
+        // So short a lease also expires when the host pauses.
+        assert!(times(&mut guest, "lease expired") >= 1);
+        guest.is_well().unwrap();
+    }
 }

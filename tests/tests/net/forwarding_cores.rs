@@ -47,35 +47,62 @@ impl Site {
         Ok(Self { node, hosts })
     }
 
-    /// Sends numbered datagrams to a port; says whether all came, and fails if they came out of order.
-    fn is_passed(&self, port: u16, patience: Duration) -> Result<bool> {
+    /// The sending and the receiving socket of the flow to `port`.
+    fn flow(&self, port: u16) -> Result<(UdpSocket, UdpSocket)> {
         let receiver = self.hosts[1].within(|| UdpSocket::bind(("10.0.0.2", port)))??;
         let sender = self.hosts[0].within(|| UdpSocket::bind("10.0.0.1:4000"))??;
-        receiver.set_read_timeout(Some(patience))?;
+        sender.connect(("10.0.0.2", port))?;
+        Ok((sender, receiver))
+    }
+
+    /// Sends numbered datagrams to a port; all must arrive, in order.
+    fn expect_flow(&self, port: u16) -> Result<()> {
+        let (sender, receiver) = self.flow(port)?;
+        receiver.set_read_timeout(Some(WITHIN))?;
         for number in 0..DATAGRAMS {
-            sender.send_to(&[number], ("10.0.0.2", port))?;
+            sender.send(&[number])?;
         }
         for number in 0..DATAGRAMS {
-            let mut got = [0];
-            if receiver.recv(&mut got).is_err() {
-                return Ok(false);
-            }
+            let (mut got, lost) = ([0], || format!("port {port} has lost datagrams"));
+            // Empty datagrams are late probes of `wait_for_flow`.
+            while receiver.recv(&mut got).with_context(lost)? == 0 {}
             ensure!(
                 got == [number],
                 "port {port}: {got:?} came in place of {number}"
             );
         }
-        Ok(true)
+        Ok(())
+    }
+
+    /// Sends empty datagrams to a port until one arrives.
+    fn wait_for_flow(&self, port: u16) -> Result<()> {
+        let (sender, receiver) = self.flow(port)?;
+        receiver.set_nonblocking(true)?;
+        poll::until(&format!("a datagram at port {port}"), WITHIN, || {
+            sender.send(&[])?;
+            Ok(receiver.recv(&mut [0]).ok().map(drop))
+        })
+    }
+
+    /// Sends datagrams to a port; the node must count all of them as dropped by its firewall.
+    fn expect_denied(&mut self, port: u16) -> Result<()> {
+        let (sender, receiver) = self.flow(port)?;
+        receiver.set_nonblocking(true)?;
+        for number in 0..DATAGRAMS {
+            sender.send(&[number])?;
+        }
+        poll::until("the firewall to drop the datagrams", WITHIN, || {
+            let report = self.node.ask("netio | where reason=firewall")?;
+            ensure!(
+                receiver.recv(&mut [0]).is_err(),
+                "a core keeps an old verdict"
+            );
+            Ok((report.column("dropped", "frames")? == [DATAGRAMS]).then_some(()))
+        })
     }
 
     fn expect_flows(&self) -> Result<()> {
-        (5000..5000 + FLOWS).try_for_each(|port| {
-            ensure!(
-                self.is_passed(port, WITHIN)?,
-                "port {port} has lost datagrams"
-            );
-            Ok(())
-        })
+        (5000..5000 + FLOWS).try_for_each(|port| self.expect_flow(port))
     }
 
     /// Four MiB over TCP to the second host, and a line to the node itself.
@@ -132,23 +159,19 @@ fn flows_stay_on_their_cores_in_order_and_obey_rules_and_resets() -> Result<()> 
         "not one core and the loop know a flow"
     );
 
-    ensure!(site.is_passed(5000, WITHIN)?);
+    site.expect_flow(5000)?;
     site.node.ask("firewall add deny udp port 5000")?;
-    ensure!(
-        !site.is_passed(5000, Duration::from_millis(500))?,
-        "a core keeps an old verdict"
-    );
+    site.expect_denied(5000)?;
     site.node.ask("firewall remove 1")?;
 
     let reset = site.node.ask("recover run reset-network")?;
     ensure!(reset.fields("action")?.contains_key("target"), "{reset:?}");
     poll::until("frames on a core after the reset", WITHIN, || {
         let before = site.forwarded()?;
-        Ok(
-            (site.is_passed(5001, Duration::from_secs(1))? && site.forwarded()? != before)
-                .then_some(()),
-        )
+        site.wait_for_flow(5001)?;
+        Ok((site.forwarded()? != before).then_some(()))
     })?;
+    site.expect_flow(5001)?;
     ensure!(
         site.node
             .attempt("netio dedicate 3")?
@@ -171,12 +194,8 @@ fn a_burst_that_overflows_the_rings_stalls_no_flow() -> Result<()> {
         let _ = sender.send_to(&[0; 200], ("10.0.0.2", port));
     }
     (5000..5000 + FLOWS).try_for_each(|port| {
-        poll::until("a flow", WITHIN, || {
-            Ok(site
-                .is_passed(port, Duration::from_secs(1))
-                .unwrap_or(false)
-                .then_some(()))
-        })
+        site.wait_for_flow(port)?;
+        site.expect_flow(port)
     })
 }
 

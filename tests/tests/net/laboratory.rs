@@ -2,13 +2,10 @@
 
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::path::Path;
-use std::time::Duration;
 
+use rayos_tests::lab::Lab;
 use rayos_tests::lab::dhcp_server::DhcpServer;
-use rayos_tests::lab::{BRIDGE, Lab};
 use xtask::namespace::Namespace;
-
-const SERVED_WITHIN: Duration = Duration::from_secs(20);
 
 #[test]
 fn interfaces_and_ports_inside_are_not_those_outside() {
@@ -16,8 +13,9 @@ fn interfaces_and_ports_inside_are_not_those_outside() {
     namespace.add_tap("tap7").unwrap();
     assert!(namespace.ip("link show").unwrap().contains("tap7"));
     assert!(!Path::new("/sys/class/net/tap7").exists());
+    // Not 127.0.0.1, where another test may be listening on the same port.
     let listener = namespace
-        .within(|| TcpListener::bind((Ipv4Addr::LOCALHOST, 0)))
+        .within(|| TcpListener::bind((Ipv4Addr::new(127, 0, 0, 77), 0)))
         .unwrap()
         .unwrap();
     let address = listener.local_addr().unwrap();
@@ -34,7 +32,7 @@ fn nothing_is_left_of_a_laboratory_that_panicked() {
         let lab = Lab::new().unwrap();
         let file = lab.namespace().file().to_path_buf();
         let directory = lab.scratch().path().to_path_buf();
-        let _server = DhcpServer::udhcpd(&lab, 60, "").unwrap();
+        let _server = DhcpServer::dnsmasq(&lab, 120, &[]).unwrap();
         std::panic::panic_any((file, directory));
     });
     let left = holder.join().unwrap_err();
@@ -51,44 +49,55 @@ fn what_a_program_inside_complains_about_is_told() {
     assert!(error.contains("ip link set nothing up fails"), "{error}");
 }
 
-/// Asks for a lease as busybox does, on an interface that is plugged into the bridge.
-fn take_lease(lab: &Lab) -> String {
-    lab.namespace()
-        .ip("link add client0 type veth peer name plug0")
-        .unwrap();
-    lab.namespace()
-        .ip(&format!("link set plug0 master {BRIDGE} up"))
-        .unwrap();
-    lab.namespace().ip("link set client0 up").unwrap();
-    let words = [
-        "udhcpc",
-        "-i",
-        "client0",
-        "-f",
-        "-q",
-        "-n",
-        "-s",
-        "/bin/true",
-    ];
-    let said = lab.tool("busybox", &words).unwrap();
-    assert!(said.success, "{}", said.stderr);
-    said.stderr + &said.stdout
-}
+mod interop {
+    use std::time::Duration;
 
-#[test]
-fn both_servers_give_leases_and_say_so_in_their_logs() {
-    for name in ["dnsmasq", "udhcpd"] {
-        let lab = Lab::new().unwrap();
-        let mut dhcp = match name {
-            "dnsmasq" => DhcpServer::dnsmasq(&lab, 120, &[]).unwrap(),
-            _ => DhcpServer::udhcpd(&lab, 30, "").unwrap(),
-        };
-        let said = take_lease(&lab);
-        assert!(said.contains("lease of 10.77.0."), "{name}: {said}");
-        let expected = match name {
-            "dnsmasq" => "DHCPACK(bridge0) 10.77.0.",
-            _ => "sending ACK to 10.77.0.",
-        };
-        dhcp.server.expect(expected, SERVED_WITHIN).unwrap();
+    use rayos_tests::lab::BRIDGE;
+
+    use super::*;
+
+    const SERVED_WITHIN: Duration = Duration::from_secs(60);
+
+    /// Asks for a lease as busybox does, on an interface that is plugged into the bridge.
+    fn take_lease(lab: &Lab) -> String {
+        lab.namespace()
+            .ip("link add client0 type veth peer name plug0")
+            .unwrap();
+        lab.namespace()
+            .ip(&format!("link set plug0 master {BRIDGE} up"))
+            .unwrap();
+        lab.namespace().ip("link set client0 up").unwrap();
+        let words = [
+            "udhcpc",
+            "-i",
+            "client0",
+            "-f",
+            "-q",
+            "-n",
+            "-t30",
+            "-s",
+            "/bin/true",
+        ];
+        let said = lab.tool("busybox", &words).unwrap();
+        assert!(said.success, "{}", said.stderr);
+        said.stderr + &said.stdout
+    }
+
+    #[test]
+    fn both_servers_give_leases_and_say_so_in_their_logs() {
+        for name in ["dnsmasq", "udhcpd"] {
+            let lab = Lab::new().unwrap();
+            let mut dhcp = match name {
+                "dnsmasq" => DhcpServer::dnsmasq(&lab, 120, &[]).unwrap(),
+                _ => DhcpServer::udhcpd(&lab, 30, "").unwrap(),
+            };
+            let said = take_lease(&lab);
+            assert!(said.contains("lease of 10.77.0."), "{name}: {said}");
+            let expected = match name {
+                "dnsmasq" => "DHCPACK(bridge0) 10.77.0.",
+                _ => "sending ACK to 10.77.0.",
+            };
+            dhcp.server.expect(expected, SERVED_WITHIN).unwrap();
+        }
     }
 }

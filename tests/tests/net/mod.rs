@@ -3,9 +3,7 @@
 mod attack;
 mod dhcp;
 mod forwarding_cores;
+mod https;
+mod interop;
 mod laboratory;
-mod names;
 mod network;
-mod quic;
-pub mod tls;
-mod virtual_networks;

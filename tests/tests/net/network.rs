@@ -28,8 +28,7 @@ fn transfer_bytes(long: u64) -> u64 {
     long / 100
 }
 
-/// An open port answers within milliseconds; silence for so long is a closed one.
-const CLOSED_WITHIN: Duration = Duration::from_secs(2);
+const REPLY_WITHIN: Duration = Duration::from_secs(60);
 const WHOLE_TRANSFER: u64 = 100_000_000;
 
 /// 5 % lost, reordering, and some of everything else.
@@ -48,21 +47,10 @@ fn pings_are_answered_both_ways() {
     let lab = Lab::new().unwrap();
     let mut guest = Guest::boot(&lab.shape()).unwrap();
     guest.expect_reachable(&lab, ADDRESS).unwrap();
-    let pings = lab.run(
-        "busybox",
-        &[
-            "ping",
-            "-c",
-            "5",
-            "-i",
-            "0.2",
-            "-W",
-            "5",
-            &GUEST.to_string(),
-        ],
-    );
-    assert!(pings.unwrap().contains(" 0% packet loss"));
-    guest.ask(&format!("net ping {HOST}")).unwrap();
+    for size in 0..5 {
+        host::ping(&lab, ADDRESS, size, REPLY_WITHIN).unwrap();
+    }
+    guest.ask(&format!("net ping {HOST} 2")).unwrap();
 }
 
 #[test]
@@ -72,7 +60,7 @@ fn an_address_from_a_router_is_reachable_over_ipv6() {
     let mut guest = Guest::boot(&lab.shape()).unwrap();
     let address = slaac_address();
     guest.expect_reachable(&lab, address).unwrap();
-    guest.ask(&format!("net ping {HOST_V6}")).unwrap();
+    guest.ask(&format!("net ping {HOST_V6} 2")).unwrap();
     host::echo(&lab, address, b"over IPv6").unwrap();
 }
 
@@ -97,21 +85,9 @@ fn large_packets_go_through_whole_where_the_device_takes_them() {
     let mut guest = Guest::boot(&lab.shape_with(device)).unwrap();
     guest.expect_reachable(&lab, ADDRESS).unwrap();
     // More than one Ethernet frame of the usual size holds, and the bridge never puts fragments together.
-    let words = [
-        "ping",
-        "-c",
-        "3",
-        "-s",
-        "8900",
-        "-W",
-        "5",
-        &GUEST.to_string(),
-    ];
-    assert!(
-        lab.run("busybox", &words)
-            .unwrap()
-            .contains(" 0% packet loss")
-    );
+    for size in 8900..8903 {
+        host::ping(&lab, ADDRESS, size, REPLY_WITHIN).unwrap();
+    }
     host::send(&lab, ADDRESS, 1_000_000).unwrap();
     guest.is_well().unwrap();
 }
@@ -214,16 +190,13 @@ fn a_thousand_connections_leave_every_pool_as_it_was() {
             }
         }
     }
-    let served: u64 = ["echo", "discard", "chargen"]
-        .iter()
-        .map(|name| {
-            guest
-                .service(name, "connections")
-                .unwrap()
-                .as_u64()
-                .unwrap()
-        })
-        .sum();
+    let served = poll::until("all connections to be accepted", REPLY_WITHIN, || {
+        let report = guest.ask("net services")?;
+        let counts = report.column("services", "connections")?;
+        let served: u64 = counts.iter().filter_map(|it| it.as_u64()).sum();
+        Ok((served > count).then_some(served))
+    })
+    .unwrap();
     assert_eq!(served, count + 1);
     guest.expect_usage(&before, FORGOTTEN_WITHIN).unwrap();
     guest.is_well().unwrap();
@@ -234,9 +207,11 @@ fn a_port_that_nobody_listens_on_is_not_opened() {
     let lab = Lab::new().unwrap();
     let guest = Guest::boot(&lab.shape()).unwrap();
     guest.expect_reachable(&lab, ADDRESS).unwrap();
-    let error = host::connect_within(&lab, ADDRESS, 23, CLOSED_WITHIN).unwrap_err();
+    let stream = host::start_connect(&lab, HOST, 23).unwrap();
+    // Frames are handled in order, so an answer to the SYN would arrive before the echo.
+    host::echo(&lab, ADDRESS, b"after the SYN").unwrap();
     // Refused or, where the firewall keeps silent, not answered.
-    assert!(format!("{error:#}").contains("port 23"), "{error:#}");
+    assert!(stream.peer_addr().is_err());
 }
 
 /// A frame that looks like one of the laboratory's, with something wrong in it.

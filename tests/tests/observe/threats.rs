@@ -1,11 +1,11 @@
-//! nmap and a guesser attack the real kernel in the lab network.
+//! A port scanner and a guesser attack the real kernel in the lab network.
 
 use std::io::{Read, Write};
 use std::net::{IpAddr, Ipv4Addr, SocketAddrV4, TcpStream};
 use std::time::Duration;
 
 use rayos_tests::lab::guest::Guest;
-use rayos_tests::lab::{BRIDGE, GUEST, HOST, Lab, PREFIX};
+use rayos_tests::lab::{BRIDGE, GUEST, HOST, Lab, PREFIX, host};
 use rayos_tests::poll;
 use rustix::net::sockopt::{Timeout, set_socket_timeout};
 use rustix::net::{AddressFamily, SocketType};
@@ -13,12 +13,21 @@ use rustix::net::{AddressFamily, SocketType};
 const TOKEN: &str = "correct-horse";
 const ATTACKER: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 66);
 const DECOY: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 67);
-const WITHIN: Duration = Duration::from_secs(30);
-/// A blocked client is given so long.
-const BLOCKED_FOR: Duration = Duration::from_secs(1);
+const WITHIN: Duration = Duration::from_secs(60);
 
 #[test]
 fn a_guesser_is_blocked_and_the_decoy_of_a_scan_is_not() {
+    scan_and_guess(|lab| {
+        for port in 1..=40 {
+            for source in [DECOY, HOST] {
+                host::start_connect(lab, source, port).unwrap();
+            }
+        }
+    });
+}
+
+/// `scan` probes ports from `HOST` and from `DECOY`.
+fn scan_and_guess(scan: impl FnOnce(&Lab)) {
     let lab = Lab::new().unwrap();
     let shape = lab
         .shape()
@@ -29,13 +38,10 @@ fn a_guesser_is_blocked_and_the_decoy_of_a_scan_is_not() {
         let line = format!("addr add {address}/{PREFIX} dev {BRIDGE}");
         lab.namespace().ip(&line).unwrap();
     }
-    let scan =
-        format!("-n -Pn -sS -p 1-40 --max-retries 0 --max-rtt-timeout 100ms -D {DECOY},ME {GUEST}");
-    lab.run("nmap", &scan.split(' ').collect::<Vec<_>>())
-        .unwrap();
+    scan(&lab);
     for round in 0..10 {
         // The last answer may be cut off by the block.
-        let _ = status(&lab, ATTACKER, &format!("password{round}"), WITHIN);
+        let _ = status(&lab, ATTACKER, &format!("password{round}"));
     }
     let events = poll::until("the block", WITHIN, || {
         let events = guest.ask("threat events")?;
@@ -60,23 +66,22 @@ fn a_guesser_is_blocked_and_the_decoy_of_a_scan_is_not() {
     assert_eq!(rows, expected);
     println!("from evidence to response, in ns: {:?}", column("took_ns"));
 
-    assert!(status(&lab, ATTACKER, TOKEN, BLOCKED_FOR).is_err());
-    assert_eq!(status(&lab, DECOY, TOKEN, WITHIN).unwrap(), "HTTP/1.1 200");
+    let blocked = host::start_connect(&lab, ATTACKER, 80).unwrap();
+    assert_eq!(status(&lab, DECOY, TOKEN).unwrap(), "HTTP/1.1 200");
+    // Frames are handled in order, so an answer to the earlier SYN would have arrived.
+    assert!(blocked.peer_addr().is_err());
     guest.ask("threat undo 3").unwrap();
-    assert_eq!(
-        status(&lab, ATTACKER, TOKEN, WITHIN).unwrap(),
-        "HTTP/1.1 200"
-    );
+    assert_eq!(status(&lab, ATTACKER, TOKEN).unwrap(), "HTTP/1.1 200");
     guest.is_well().unwrap();
 }
 
 /// The beginning of the answer to a request from one of the lab's addresses.
-fn status(lab: &Lab, source: Ipv4Addr, token: &str, within: Duration) -> anyhow::Result<String> {
+fn status(lab: &Lab, source: Ipv4Addr, token: &str) -> anyhow::Result<String> {
     lab.within(|| {
         let socket = rustix::net::socket(AddressFamily::INET, SocketType::STREAM, None)?;
         rustix::net::bind(&socket, &SocketAddrV4::new(source, 0))?;
         for timeout in [Timeout::Send, Timeout::Recv] {
-            set_socket_timeout(&socket, timeout, Some(within))?;
+            set_socket_timeout(&socket, timeout, Some(WITHIN))?;
         }
         rustix::net::connect(&socket, &SocketAddrV4::new(GUEST, 80))?;
         let mut stream = TcpStream::from(socket);
@@ -86,4 +91,19 @@ fn status(lab: &Lab, source: Ipv4Addr, token: &str, within: Duration) -> anyhow:
         stream.read_exact(&mut start)?;
         Ok(String::from_utf8_lossy(&start).into())
     })
+}
+
+mod interop {
+    use super::*;
+
+    #[test]
+    fn the_decoy_of_nmap_is_not_blocked() {
+        // With its own ARP requests and their short timeout, nmap could take the node for down.
+        let options = "-n -Pn --send-ip --disable-arp-ping --max-retries 0 --max-rtt-timeout 100ms";
+        let scan = format!("{options} -sS -p 1-40 -D {DECOY},ME {GUEST}");
+        scan_and_guess(|lab| {
+            lab.run("nmap", &scan.split(' ').collect::<Vec<_>>())
+                .unwrap();
+        });
+    }
 }

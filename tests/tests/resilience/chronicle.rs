@@ -21,6 +21,7 @@ fn disk(image: &Path) -> Device {
 
 fn boot(image: &Path) -> anyhow::Result<Guest> {
     let shape = Shape::new(Boot::Pvh)
+        .cores(1)
         .display(Display::Absent)
         .virtio(disk(image));
     Guest::boot_plain(&shape)
@@ -40,6 +41,7 @@ fn lay_out(guest: &mut Guest) -> anyhow::Result<()> {
 
 /// All that was appended to the audit log is safe.
 fn is_kept(guest: &mut Guest) -> anyhow::Result<()> {
+    let mut appended = None;
     poll::until("a trail that is safe", WITHIN, || {
         let report = guest.ask("storage logs")?;
         let columns = ["log", "next", "safe"].map(|name| report.column("logs", name));
@@ -48,9 +50,10 @@ fn is_kept(guest: &mut Guest) -> anyhow::Result<()> {
         };
         let place = names.iter().position(|name| **name == "audit");
         let of_audit = |cells: &[&serde_json::Value]| cells.get(place?)?.as_u64();
-        // Of the command itself there may be entries that are not.
+        // The polling may append more entries.
         let numbers = of_audit(&next).zip(of_audit(&safe));
-        let is_safe = numbers.is_some_and(|(next, safe)| safe > 2 && safe + 4 >= next);
+        let is_safe = numbers
+            .is_some_and(|(next, safe)| safe > 2 && safe + 1 >= *appended.get_or_insert(next));
         Ok(is_safe.then_some(()))
     })
 }

@@ -1,4 +1,5 @@
 //! Threads and real-time scheduling.
 
+mod pause;
 pub mod real_time;
 mod selftest;

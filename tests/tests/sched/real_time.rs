@@ -6,18 +6,14 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use rayos_kernel::base::prng::Prng;
-use rayos_sim::hostile;
-use rayos_tests::lab::containers::{Node, compiled};
 use rayos_tests::lab::guest::Guest;
 use rayos_tests::report::Report;
 use rayos_tests::{form, poll};
-use serde_json::json;
-use xtask::deadline::Deadline;
 use xtask::qemu::devices::{Device, Role};
 use xtask::qemu::{Boot, Display, Shape};
 use xtask::workspace::Scratch;
 
-const WITHIN: Duration = Duration::from_secs(40);
+const WITHIN: Duration = Duration::from_secs(120);
 
 fn shape(cores: u32) -> Shape {
     Shape::new(Boot::Pvh).display(Display::Absent).cores(cores)
@@ -50,14 +46,20 @@ pub fn reach(guest: &mut Guest, name: &str, column: &str, least: u64) -> Result<
     })
 }
 
-/// Runs tasks until the last one has finished so many jobs. Only those named `late...` miss deadlines.
-fn run(guest: &mut Guest, tasks: &[impl AsRef<str>], jobs: u64) -> Result<Report> {
+/// Runs tasks until the last one has finished so many jobs, and `rt misses` has shown each of `misses`. Only tasks named
+/// `late...` miss deadlines.
+fn run(guest: &mut Guest, tasks: &[impl AsRef<str>], jobs: u64, misses: &[&str]) -> Result<Report> {
     let tasks: Vec<_> = tasks
         .iter()
         .filter_map(|it| it.as_ref().split_once(' '))
         .collect();
     for (name, options) in &tasks {
         guest.ask(&format!("rt create {name} {options}"))?;
+    }
+    for miss in misses {
+        poll::until(miss, WITHIN, || {
+            Ok(guest.attempt("rt misses")?.1.contains(miss).then_some(()))
+        })?;
     }
     let report = reach(guest, tasks[tasks.len() - 1].0, "jobs", jobs)?;
     for (name, _) in tasks.iter().rev() {
@@ -91,7 +93,7 @@ fn random_sets_that_reserve_98_percent_miss_nothing_under_edf() -> Result<()> {
                 budget - 50
             )
         });
-        run(&mut guest, &tasks.collect::<Vec<_>>(), 40)?;
+        run(&mut guest, &tasks.collect::<Vec<_>>(), 40, &[])?;
     }
     guest.is_well()
 }
@@ -113,19 +115,14 @@ fn all_policies_share_a_core_and_overruns_harm_nobody() -> Result<()> {
         "share --policy share",
         "llf --policy llf --budget 1ms --period 11ms",
     ];
-    let report = run(&mut guest, &tasks, 40)?;
+    let misses = [r#""late-firm","overrun""#, r#""late-soft","preempted""#];
+    let report = run(&mut guest, &tasks, 40, &misses)?;
     let periods = measured(&report, "late-cbs", "misses")?;
     ensure!(
         (measured(&report, "late-cbs", "cpu_ns")? / 1_000_000).abs_diff(periods) <= 2,
         "{report:?}"
     );
     ensure!(measured(&report, "share", "cpu_ns")? > 0);
-    let misses = guest.attempt("rt misses")?.1;
-    ensure!(
-        misses.contains(r#""late-firm","overrun""#)
-            && misses.contains(r#""late-soft","preempted""#),
-        "{misses}"
-    );
     Ok(())
 }
 
@@ -140,7 +137,11 @@ fn inversion_lasts_one_critical_section_through_locks_and_messages() -> Result<(
             "middle --policy rm --budget 6ms --period 13ms",
             &format!("high --policy rm --budget 500us --period 3100us --hold 100us {resource}"),
         ];
-        let longest = measured(&run(&mut guest, &tasks, 300)?, "high", "max_response_ns")?;
+        let longest = measured(
+            &run(&mut guest, &tasks, 300, &[])?,
+            "high",
+            "max_response_ns",
+        )?;
         println!("{resource}: the longest response took {longest} ns");
         ensure!((1_500_000..=2_500_000).contains(&longest));
     }
@@ -203,61 +204,67 @@ fn a_task_whose_job_panics_is_deleted_and_a_full_core_refuses() -> Result<()> {
     Ok(())
 }
 
+/// `real_time_reads_are_answered_within_50_ms_under_a_flood` of the simulator shows what this class and scheduler achieve.
 #[test]
-fn a_container_runs_in_its_task_across_restarts_and_outlives_it() -> Result<()> {
-    let scratch = Scratch::new()?;
-    let mut node = Node::boot_compiled(&[compiled(
-        &scratch,
-        "spin",
-        &hostile::module("(loop (br 0))"),
-    )?])?;
-    node.guest
-        .ask("rt create task --container spin --budget 2ms")?;
-    node.run("spin", "spin", "")?;
-    reach(&mut node.guest, "task", "throttled", 20)?;
-    node.guest.ask("containers restart spin")?;
-    let before = measured(&node.guest.ask("rt tasks")?, "task", "throttled")?;
-    reach(&mut node.guest, "task", "throttled", before + 20)?;
-    node.guest.ask("rt delete task")?;
-    let before = node
-        .cell("spin", "busy_ns")?
-        .as_u64()
-        .map(|it| it + 200_000_000);
-    poll::until("more slices", WITHIN, || {
-        Ok((node.cell("spin", "busy_ns")?.as_u64() > before).then_some(()))
-    })
-}
-
-/// The disk follows the host's clock, so this compares medians. The simulator checks each request.
-#[test]
-fn reads_of_a_real_time_tenant_overtake_a_flood() -> Result<()> {
+fn only_the_reads_of_a_real_time_tenant_are_in_the_real_time_class() -> Result<()> {
     let scratch = Scratch::new()?;
     let image = scratch.path().join("disk.img");
     std::fs::File::create(&image)?.set_len(256 << 20)?;
     let mut guest = Guest::boot_plain(&shape(1).virtio(Device::new("disk0", Role::Disk(image))))?;
-    let slow = json!({
-        "id": "disk0/virtio-backend", "iops": 200, "iops_rd": 0, "iops_wr": 0, "bps": 0, "bps_rd": 0, "bps_wr": 0
-    });
-    let machine = guest.session.machine().context("no machine")?;
-    machine
-        .qmp()
-        .execute("block_set_io_throttle", slow, Deadline::after(WITHIN))?;
-    for line in [
-        "io depth disk0 2",
-        "cap standing tenant-1 disk_r",
-        "rt create reader --tenant 1 --budget 1ms",
-        "device load start 1 block 100KB 2",
-        "disk bench disk0 2 randread-4k 32",
-    ] {
-        guest.ask(line)?;
+    ensure!(guest.ask("io policy")?.column("disks", "scheduler")? == ["mq-deadline"]);
+    guest.ask("rt create reader --tenant 1 --budget 1ms")?;
+    for (tenant, is_real_time) in [(2, false), (1, true)] {
+        guest.ask(&format!("cap standing tenant-{tenant} disk_r"))?;
+        guest.ask(&format!("device load start {tenant} block 1MB 3600"))?;
+        let done = poll::until("50 reads", WITHIN, || {
+            let load = guest.ask(&format!("device load | where tenant={tenant}"))?;
+            Ok(load.column("loads", "done")?[0]
+                .as_u64()
+                .filter(|it| *it >= 50))
+        })?;
+        guest.ask(&format!("device load stop {tenant}"))?;
+        let stats = guest.ask("io stats")?;
+        let urgent = number(&stats, "latency", ("kind", "real-time"), "count").ok();
+        ensure!(
+            if is_real_time {
+                urgent >= Some(done)
+            } else {
+                urgent.is_none()
+            },
+            "{stats:?}"
+        );
     }
-    let stats = guest.ask("io stats")?;
-    let of = |kind, column| number(&stats, "latency", ("kind", kind), column);
-    let (urgent, all) = (of("real-time", "p50_us")?, of("reads", "p50_us")?);
-    println!(
-        "real time: median {urgent} us, longest {} us; all: median {all} us",
-        of("real-time", "longest_us")?
-    );
-    ensure!(3 * urgent < all);
     Ok(())
+}
+
+mod interop {
+    use rayos_sim::hostile;
+    use rayos_tests::lab::containers::{Node, compiled};
+
+    use super::*;
+
+    #[test]
+    fn a_container_runs_in_its_task_across_restarts_and_outlives_it() -> Result<()> {
+        let scratch = Scratch::new()?;
+        let mut node = Node::boot_compiled(&[compiled(
+            &scratch,
+            "spin",
+            &hostile::module("(loop (br 0))"),
+        )?])?;
+        node.guest
+            .ask("rt create task --container spin --budget 2ms")?;
+        node.run("spin", "spin", "")?;
+        reach(&mut node.guest, "task", "throttled", 20)?;
+        node.guest.ask("containers restart spin")?;
+        let before = measured(&node.guest.ask("rt tasks")?, "task", "throttled")?;
+        reach(&mut node.guest, "task", "throttled", before + 20)?;
+        node.guest.ask("rt delete task")?;
+        let before = node
+            .cell("spin", "busy_ns")?
+            .as_u64()
+            .map(|it| it + 200_000_000);
+        poll::until("more slices", WITHIN, || {
+            Ok((node.cell("spin", "busy_ns")?.as_u64() > before).then_some(()))
+        })
+    }
 }

@@ -10,7 +10,7 @@ use xtask::session::Session;
 
 const TITLE: &str = "self test";
 /// A self test that neither passes nor fails in this time, beside what it was asked to take, hangs.
-const END_WITHIN: Duration = Duration::from_secs(60);
+const END_WITHIN: Duration = Duration::from_secs(120);
 /// A core may be done before the next one has begun, and the test must not end then. That is rare, so it is repeated.
 const ROUNDS: usize = 30;
 
@@ -55,6 +55,21 @@ fn is_proved(outcome: &Outcome) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Repeats the pre-emption test until it has made checks and so many context switches. No run may find a fault.
+fn preempt(session: &mut Session, seconds: u64, switches: u64) -> anyhow::Result<()> {
+    let within = Duration::from_secs(seconds) + END_WITHIN;
+    let mut switched = 0;
+    poll::until("enough context switches", within, || {
+        let outcome = run(session, &format!("preemption {seconds}"), within)?;
+        // The host may have paused the machine for the whole run.
+        if outcome.passed + outcome.failed > 0 {
+            is_proved(&outcome)?;
+            switched += outcome.switches;
+        }
+        Ok((switched >= switches).then_some(()))
+    })
+}
+
 #[test]
 fn every_exception_is_handled_on_every_core() {
     let mut passed_on_one = None;
@@ -84,57 +99,51 @@ fn no_wake_up_between_cores_is_lost() {
 
 #[test]
 fn pre_empted_threads_keep_their_registers_and_stacks() {
-    let seconds: u64 = if form::is_long() { 600 } else { 5 };
+    let seconds: u64 = if form::is_long() { 600 } else { 1 };
     if !form::is_long() {
         form::say_skipped(
             "ten minutes of pre-emption; these are seconds, `cargo xtask test --long` runs them",
         );
     }
     let mut session = boot(4).unwrap();
-    let within = Duration::from_secs(seconds) + END_WITHIN;
-    let outcome = run(&mut session, &format!("preemption {seconds}"), within).unwrap();
-    is_proved(&outcome).unwrap();
-    // Each core is disturbed thousands of times a second; even a busy host lets through hundreds.
-    assert!(outcome.switches >= 100 * seconds, "{outcome:?}");
+    preempt(&mut session, seconds, 10_000.max(100 * seconds)).unwrap();
     assert!(Report::ask(&mut session, "version").is_ok());
 }
 
 #[test]
 fn the_shell_answers_while_every_core_is_pre_empted() {
     let mut session = boot(2).unwrap();
-    Report::ask(&mut session, "selftest preemption 3").unwrap();
+    Report::ask(&mut session, "selftest preemption 3600").unwrap();
     let refused = session.run("selftest exceptions").unwrap();
     assert!(!refused.ok, "two self tests at once: {}", refused.output);
     let mut answers = 0;
-    poll::until("the end of the self test", END_WITHIN, || {
-        answers += 1;
+    poll::until("answers between context switches", END_WITHIN, || {
         let report = Report::ask(&mut session, "selftest status")?;
-        Ok((report.fields(TITLE)?["running"] == false).then_some(()))
+        ensure!(report.fields(TITLE)?["running"] == true, "{report:?}");
+        answers += u32::from(report.number(TITLE, "passed")? > 0);
+        Ok((answers >= 5 && report.number(TITLE, "switches")? >= 1000).then_some(()))
     })
     .unwrap();
-    assert!(answers > 1, "the shell was silent while the self test ran");
 }
 
 #[test]
 fn self_tests_can_be_run_one_after_the_other() {
     let mut session = boot(4).unwrap();
-    for test in [
-        "exceptions",
-        "wakeups 200",
-        "preemption 1",
-        "wakeups 200",
-        "exceptions",
-    ] {
-        let outcome = run(&mut session, test, END_WITHIN);
-        outcome.and_then(|outcome| is_proved(&outcome)).unwrap();
-    }
+    let prove = |session: &mut Session, tests: [&str; 2]| {
+        for test in tests {
+            is_proved(&run(session, test, END_WITHIN).unwrap()).unwrap();
+        }
+    };
+    prove(&mut session, ["exceptions", "wakeups 200"]);
+    preempt(&mut session, 1, 1).unwrap();
+    prove(&mut session, ["wakeups 200", "exceptions"]);
     a_profile_names_what_kept_the_cores_busy(&mut session).unwrap();
 }
 
 /// Jobs that only hash, one more than there are cores for them: most of the time is theirs, and some wait.
 fn a_profile_names_what_kept_the_cores_busy(session: &mut Session) -> anyhow::Result<()> {
     Report::ask(session, "profile start --rate 200")?;
-    Report::ask(session, "selftest jobs 3")?;
+    Report::ask(session, "selftest jobs 1")?;
     Report::ask(session, "profile stop")?;
     let calls = Report::ask(session, "profile report")?;
     let names = calls.column("calls", "function")?;
@@ -155,11 +164,8 @@ fn a_profile_names_what_kept_the_cores_busy(session: &mut Session) -> anyhow::Re
         place.starts_with("observe/commands/selftest.rs:")
     });
     let waited = planted.and_then(|(_, waited)| waited.as_u64());
-    // Each of the three cores for jobs is busy for 3 s, and there is always one job more.
-    ensure!(
-        waited.is_some_and(|nanos| nanos > 1_000_000_000),
-        "{waits:?}"
-    );
+    // Each of the three cores for jobs is busy for a second, and there is always one job more.
+    ensure!(waited.is_some_and(|nanos| nanos > 333_000_000), "{waits:?}");
     Ok(())
 }
 

@@ -1,7 +1,6 @@
 //! Access control, quotas and measured boot.
 
-mod attest;
+mod interop;
 mod secrets;
 mod tenants;
 mod tpm;
-mod verifier;

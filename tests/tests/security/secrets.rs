@@ -10,7 +10,7 @@ use rayos_kernel::subsystem::{Action, Command, Word};
 use rayos_tests::panic_report::PanicReport;
 use rayos_tests::poll;
 use rayos_tests::report;
-use rayos_tests::tpm::Tools;
+use rayos_tests::tpm::set_owner_password;
 use xtask::attest::bank::hex;
 use xtask::attest::evidence;
 use xtask::deadline::Deadline;
@@ -160,11 +160,7 @@ fn ask_by_http(session: &mut Session, shape: &Shape, heard: &mut Heard) -> anyho
 /// A TPM whose owner has the secret.
 fn owned_tpm() -> Scratch {
     let state = Scratch::new().unwrap();
-    let tools = Tools::on(state.path(), None).unwrap();
-    tools
-        .run(&format!("tpm2_changeauth -c o {}", SECRETS[1]))
-        .unwrap();
-    tools.run("tpm2_shutdown").unwrap();
+    set_owner_password(state.path(), SECRETS[1]).unwrap();
     state
 }
 

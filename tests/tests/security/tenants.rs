@@ -1,4 +1,6 @@
-//! Tenants on real devices: who asks for ten times its quota is refused, and the next one does not feel it.
+//! Tenants on real devices: who asks for ten times its quota is refused, and the next one is not.
+//!
+//! `crates/sim/tests/security/tenants.rs` compares their throughputs, in simulated time.
 
 use std::time::Duration;
 
@@ -6,7 +8,7 @@ use anyhow::Context;
 use rayos_tests::lab::Lab;
 use rayos_tests::lab::dhcp_server::DhcpServer;
 use rayos_tests::lab::guest::Guest;
-use rayos_tests::{form, poll};
+use rayos_tests::poll;
 use serde_json::Value;
 use xtask::qemu::devices::{Device, Role};
 use xtask::qemu::{Boot, Display, Shape};
@@ -14,31 +16,25 @@ use xtask::workspace::Scratch;
 
 const FLOODING: u64 = 1;
 const MODEST: u64 = 2;
-/// Of loads alone and side by side, in turns.
-const ROUNDS: usize = 3;
+/// The longest load; the tests stop theirs when they have seen enough.
+const SECONDS: u64 = 3600;
 const LEASED_WITHIN: Duration = Duration::from_secs(60);
-/// Beside the seconds of the loads.
 const ENDED_WITHIN: Duration = Duration::from_secs(60);
 const DISK_BYTES: u64 = 4 << 20;
 
 /// A load as `device load` shows it.
 #[derive(Debug)]
 struct Load {
+    has_ended: bool,
     done: u64,
     bytes: u64,
     denied: u64,
     failed: u64,
-    throughput: u64,
+    elapsed: Duration,
 }
 
-/// Waits until all loads have ended, and returns that of this tenant.
-fn ended(guest: &mut Guest, tenant: u64) -> anyhow::Result<Load> {
-    let report = poll::until("loads that have ended", ENDED_WITHIN, || {
-        let report = guest.ask("device load")?;
-        let states = report.column("loads", "state")?;
-        let is_over = states.iter().all(|state| **state == "ended");
-        Ok(is_over.then_some(report))
-    })?;
+fn load(guest: &mut Guest, tenant: u64) -> anyhow::Result<Load> {
+    let report = guest.ask("device load")?;
     let tenants = report.column("loads", "tenant")?;
     let row = tenants.iter().position(|number| **number == tenant);
     let row = row.with_context(|| format!("tenant {tenant} has no load"))?;
@@ -47,12 +43,29 @@ fn ended(guest: &mut Guest, tenant: u64) -> anyhow::Result<Load> {
         value.with_context(|| format!("{name} is no number"))
     };
     Ok(Load {
+        has_ended: report.column("loads", "state")?[row] == "ended",
         done: cell("done")?,
         bytes: cell("bytes")?,
         denied: cell("denied")?,
         failed: cell("failed")?,
-        throughput: cell("throughput_bytes_per_s")?,
+        elapsed: Duration::from_nanos(cell("elapsed_ns")?),
     })
+}
+
+fn wait_for(guest: &mut Guest, tenant: u64, condition: impl Fn(&Load) -> bool) -> Load {
+    let found = poll::until("progress of a load", ENDED_WITHIN, || {
+        Ok(Some(load(guest, tenant)?).filter(&condition))
+    });
+    found
+        .with_context(|| format!("{:?}", load(guest, tenant)))
+        .unwrap()
+}
+
+/// Stops a load once the condition holds, and returns its final counters.
+fn stop_when(guest: &mut Guest, tenant: u64, condition: impl Fn(&Load) -> bool) -> Load {
+    wait_for(guest, tenant, condition);
+    guest.ask(&format!("device load stop {tenant}")).unwrap();
+    wait_for(guest, tenant, |it| it.has_ended)
 }
 
 /// What `device quota` says of one quota of a tenant: how much is used, and how often it refused.
@@ -65,41 +78,20 @@ fn quota(guest: &mut Guest, tenant: u64, name: &str) -> (Value, u64) {
     (used, denied.as_u64().unwrap())
 }
 
-/// The best of some rounds of the modest load, alone and beside the flood, and the flood's last one.
-///
-/// A load that stands still does not make up for it; on a busy host a virtual machine does so in some of the rounds.
-fn measured(guest: &mut Guest, modest: &str, flood: &str) -> anyhow::Result<[Load; 3]> {
-    let mut best: Option<[Load; 3]> = None;
-    for _ in 0..ROUNDS {
-        guest.ask(modest)?;
-        let alone = ended(guest, MODEST)?;
-        guest.ask(flood)?;
-        guest.ask(modest)?;
-        let beside = ended(guest, MODEST)?;
-        let flooding = ended(guest, FLOODING)?;
-        best = Some(match best {
-            None => [alone, beside, flooding],
-            Some([known_alone, known_beside, _]) => [
-                faster(known_alone, alone),
-                faster(known_beside, beside),
-                flooding,
-            ],
-        });
-    }
-    best.context("no round was measured")
+/// Runs 200 operations of the modest load during the flood, most of which must be refused. Returns both loads.
+fn beside_flood(guest: &mut Guest, modest: &str, flood: &str) -> [Load; 2] {
+    guest.ask(flood).unwrap();
+    wait_for(guest, FLOODING, |it| it.denied > 0);
+    guest.ask(modest).unwrap();
+    [
+        stop_when(guest, MODEST, |it| it.done >= 200),
+        stop_when(guest, FLOODING, |it| it.denied > it.done),
+    ]
 }
 
-fn faster(one: Load, other: Load) -> Load {
-    if one.throughput >= other.throughput {
-        one
-    } else {
-        other
-    }
-}
-
-/// How much less or more it was beside the other, in hundredths.
-fn change(alone: &Load, beside: &Load) -> u64 {
-    100 * alone.throughput.abs_diff(beside.throughput) / alone.throughput.max(1)
+/// What a quota allows during a load, with a burst of a quarter of a second.
+fn allowance(per_second: u64, load: &Load) -> u64 {
+    (per_second as f64 * (load.elapsed.as_secs_f64() + 0.25)) as u64
 }
 
 /// A tenant does nothing that it was not granted.
@@ -130,15 +122,8 @@ fn tenants_with_addresses(guest: &mut Guest) {
 }
 
 #[test]
-fn a_tenant_that_sends_ten_times_its_quota_does_not_slow_the_next_one() {
-    let (quota_bytes, seconds) = if form::is_long() {
-        (12_500_000, 10)
-    } else {
-        form::say_skipped(
-            "loads of 100 Mbit/s and ten seconds; `cargo xtask test --long` runs them",
-        );
-        (2_000_000, 1)
-    };
+fn a_tenant_that_sends_ten_times_its_quota_is_refused_and_the_next_one_is_not() {
+    let quota_bytes = 600_000;
     let lab = Lab::new().unwrap();
     let _server = DhcpServer::dnsmasq(&lab, 600, &[]).unwrap();
     let mut guest = Guest::boot_plain(&lab.shape()).unwrap();
@@ -148,32 +133,38 @@ fn a_tenant_that_sends_ten_times_its_quota_does_not_slow_the_next_one() {
         guest.ask(&limit).unwrap();
     }
     let flood = format!(
-        "device load start {FLOODING} network {} {seconds} 10.77.0.1:9",
+        "device load start {FLOODING} network {} {SECONDS} 10.77.0.1:9",
         10 * quota_bytes
     );
     let modest = format!(
-        "device load start {MODEST} network {} {seconds} 10.77.0.1:9",
+        "device load start {MODEST} network {} {SECONDS} 10.77.0.1:9",
         quota_bytes / 2
     );
 
+    // Datagrams may be dropped until ARP has resolved their destination.
+    for (tenant, load) in [(FLOODING, &flood), (MODEST, &modest)] {
+        let before = frames_of_the_machine(&lab);
+        guest.ask(load).unwrap();
+        stop_when(&mut guest, tenant, |_| {
+            frames_of_the_machine(&lab) > before + 100
+        });
+    }
     let before = frames_of_the_machine(&lab);
-    let [alone, beside, flooding] = measured(&mut guest, &modest, &flood).unwrap();
-    let carried = frames_of_the_machine(&lab) - before;
+    let [beside, flooding] = beside_flood(&mut guest, &modest, &flood);
 
-    println!("alone {alone:?}, beside {beside:?}, {flooding:?}, {carried} frames at the host");
-    assert!(change(&alone, &beside) < 10, "{alone:?}, {beside:?}");
-    assert_eq!((alone.denied, beside.denied), (0, 0));
-    assert!(flooding.denied > flooding.done, "{flooding:?}");
-    // The burst at the beginning is on top.
+    assert_eq!(beside.denied, 0);
     assert!(
-        flooding.bytes <= quota_bytes * seconds + quota_bytes / 4,
+        flooding.bytes <= allowance(quota_bytes, &flooding),
         "{flooding:?}"
     );
     let (_, denied) = quota(&mut guest, FLOODING, "network-out");
     assert!(denied >= flooding.denied, "{denied} are counted");
     // What is counted as done has left the machine.
-    let done = flooding.done + beside.done + alone.done;
-    assert!(carried >= done, "{carried} frames, {done} datagrams");
+    poll::until("all datagrams at the host", ENDED_WITHIN, || {
+        let carried = frames_of_the_machine(&lab) - before;
+        Ok((carried >= flooding.done + beside.done).then_some(()))
+    })
+    .unwrap();
     let audit = guest.ask("device audit").unwrap();
     let tenants = audit.column("operations", "tenant").unwrap();
     assert!(tenants.iter().any(|tenant| **tenant == FLOODING));
@@ -181,8 +172,7 @@ fn a_tenant_that_sends_ten_times_its_quota_does_not_slow_the_next_one() {
 }
 
 #[test]
-fn reading_at_ten_times_the_quota_does_not_slow_the_next_reader() {
-    let seconds = if form::is_long() { 10 } else { 1 };
+fn reading_at_ten_times_the_quota_is_refused_and_the_next_reader_is_not() {
     let scratch = Scratch::new().unwrap();
     let mut guest = machine_with_a_disk(&scratch).unwrap();
     // 200 reads of 4 KiB a second.
@@ -191,15 +181,14 @@ fn reading_at_ten_times_the_quota_does_not_slow_the_next_reader() {
         let limit = format!("device quota set {tenant} block-reads 200");
         guest.ask(&limit).unwrap();
     }
-    let flood = format!("device load start {FLOODING} block 8192000 {seconds}");
-    let modest = format!("device load start {MODEST} block 409600 {seconds}");
-    let [alone, beside, flooding] = measured(&mut guest, &modest, &flood).unwrap();
+    let flood = format!("device load start {FLOODING} block 8192000 {SECONDS}");
+    let modest = format!("device load start {MODEST} block 409600 {SECONDS}");
+    let [beside, flooding] = beside_flood(&mut guest, &modest, &flood);
 
-    println!("alone {alone:?}, beside {beside:?}, {flooding:?}");
-    assert!(change(&alone, &beside) < 10, "{alone:?}, {beside:?}");
-    assert_eq!((alone.denied, beside.denied, beside.failed), (0, 0, 0));
-    assert!(flooding.denied > flooding.done, "{flooding:?}");
-    assert!(flooding.done <= 200 * seconds + 50, "{flooding:?}");
+    // Only the limit of pending requests may refuse it, when the host stalls the disk.
+    let (_, pending) = quota(&mut guest, MODEST, "block-requests");
+    assert_eq!((beside.denied, beside.failed), (pending, 0));
+    assert!(flooding.done <= allowance(200, &flooding), "{flooding:?}");
     guest.is_well().unwrap();
 }
 
@@ -213,28 +202,28 @@ fn display_memory_key_strokes_and_space_of_the_disk_end_at_their_quotas() {
     for (tenant, capability) in [(3, "GPU"), (4, "INPUT"), (5, "DISK_R"), (6, "CONSOLE_W")] {
         allow(&mut guest, tenant, capability);
     }
-    for load in [
-        "3 gpu 100 2",
-        "4 input 100 2",
-        "5 block 4MB 2",
-        "6 console 50 2",
-    ] {
-        guest.ask(&format!("device load start {load}")).unwrap();
+    for load in ["3 gpu 100", "4 input 100", "5 block 4MB", "6 console 100"] {
+        guest
+            .ask(&format!("device load start {load} {SECONDS}"))
+            .unwrap();
     }
     for (tenant, name, done) in [(3, "gpu-memory", 8), (4, "input-queue", 5)] {
-        let load = ended(&mut guest, tenant).unwrap();
+        let load = stop_when(&mut guest, tenant, |it| it.denied > 50);
         let (used, denied) = quota(&mut guest, tenant, name);
         assert_eq!((load.done, used), (done, Value::from(0)), "{name}");
-        assert!(load.denied > 50 && denied == load.denied, "{load:?}");
+        assert_eq!(denied, load.denied, "{load:?}");
     }
-    let reader = ended(&mut guest, 5).unwrap();
-    let (_, denied) = quota(&mut guest, 5, "block-space");
-    assert!(denied > 0 && reader.failed == 0, "{denied} {reader:?}");
+    poll::until("a read beyond the space", ENDED_WITHIN, || {
+        Ok((quota(&mut guest, 5, "block-space").1 > 0).then_some(()))
+    })
+    .unwrap();
+    let reader = stop_when(&mut guest, 5, |it| it.bytes >= 1 << 20);
+    assert_eq!(reader.failed, 0, "{reader:?}");
     // The first mebibyte may be read, and no more.
     assert_eq!(reader.bytes, 1 << 20);
     // A console refuses nothing, and remembers all of it.
-    let lines = ended(&mut guest, 6).unwrap();
-    assert!(lines.denied == 0 && lines.done > 50, "{lines:?}");
+    let lines = stop_when(&mut guest, 6, |it| it.done > 50);
+    assert_eq!(lines.denied, 0, "{lines:?}");
     guest.is_well().unwrap();
 }
 
@@ -242,7 +231,7 @@ fn machine_with_a_disk(scratch: &Scratch) -> anyhow::Result<Guest> {
     let path = scratch.path().join("disk.img");
     std::fs::File::create(&path)?.set_len(DISK_BYTES)?;
     let disk = Device::new("disk0", Role::Disk(path));
-    let shape = Shape::new(Boot::Pvh).display(Display::Absent);
+    let shape = Shape::new(Boot::Pvh).cores(1).display(Display::Absent);
     Guest::boot_plain(&shape.setting("ip=off").virtio(disk))
 }
 
@@ -266,9 +255,9 @@ fn forbidden(guest: &mut Guest) -> u64 {
 fn a_reader_stops_at_once_when_its_right_is_taken_away() {
     let scratch = Scratch::new().unwrap();
     let mut guest = machine_with_a_disk(&scratch).unwrap();
-    guest.ask("device load start 3 block 409600 1").unwrap();
-    let load = ended(&mut guest, 3).unwrap();
-    assert!(load.done == 0 && load.denied > 0, "{load:?}");
+    guest.ask("device load start 3 block 409600 600").unwrap();
+    let load = stop_when(&mut guest, 3, |it| it.denied > 0);
+    assert_eq!(load.done, 0, "{load:?}");
     guest
         .ask("cap grant tenant-3 DISK_R 1h concurrency=2")
         .unwrap();

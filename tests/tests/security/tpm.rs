@@ -7,10 +7,17 @@ use std::time::Duration;
 use anyhow::Context;
 use rayos_tests::lab::guest::Guest;
 use rayos_tests::report::{self, Report};
-use rayos_tests::tpm::{Tools, diary};
+use rayos_tests::tpm::{diary, set_owner_password};
 use rayos_tests::{form, poll};
 use serde_json::Value;
+use xtask::attest::bank::Bank;
+use xtask::attest::event_log::EventLog;
+use xtask::attest::evidence::Evidence;
+use xtask::attest::golden::{Golden, Inputs};
+use xtask::attest::judgement::{self, Verdict};
+use xtask::attest::quote::Quote;
 use xtask::deadline::Deadline;
+use xtask::kernel;
 use xtask::qemu::devices::{Backend, Device, HARDWARE_ADDRESS};
 use xtask::qemu::{Boot, Shape, TpmInterface, forward};
 use xtask::session::Session;
@@ -21,7 +28,7 @@ const UNATTESTED: &str = "software (not attested)";
 const OWNER: &str = "owner-of-this-tpm";
 
 fn shape(interface: TpmInterface, state: &Scratch) -> Shape {
-    Shape::new(Boot::Pvh).tpm(interface, state.path())
+    Shape::new(Boot::Pvh).cores(1).tpm(interface, state.path())
 }
 
 fn field(guest: &mut Guest, command: &str, title: &str, key: &str) -> anyhow::Result<Value> {
@@ -45,6 +52,32 @@ fn a_machine_with_a_tpm_is_attested_and_names_it() {
         guest.ask("tpm verify").unwrap();
         guest.is_well().unwrap();
     }
+}
+
+/// `interop::attest` also checks the signature.
+#[test]
+fn the_quote_matches_the_log_and_the_log_matches_the_build() -> anyhow::Result<()> {
+    let state = Scratch::new()?;
+    let shape = shape(TpmInterface::Crb, &state).setting("shell=framed-json");
+    let mut session = Session::boot(&shape)?;
+    let evidence = Evidence::take(&mut session, b"nonce", Deadline::after(WITHIN))?;
+    let quote = Quote::parse(&evidence.message)?;
+    assert_eq!(quote.problem(b"nonce", &evidence.registers), None);
+    let log = EventLog::parse(&evidence.log)?;
+    let replayed = log.replay(Bank::Sha256);
+    for (number, value) in &evidence.registers {
+        assert_eq!(replayed[*number], value, "PCR {number}");
+    }
+    let golden = Golden::of(&Inputs {
+        boot: shape.boot,
+        kernel: kernel::ensure(shape.build)?,
+        settings: shape.command_line,
+        initrd: None,
+    })?;
+    for item in judgement::items(&log, &golden) {
+        assert_eq!(item.verdict, Verdict::AsBuilt, "{}", item.name);
+    }
+    Ok(())
 }
 
 #[test]
@@ -81,10 +114,7 @@ fn what_was_stored_in_the_tpm_is_there_after_a_reboot_and_in_no_other_tpm() {
 #[test]
 fn only_who_knows_the_owners_secret_stores_something_and_others_are_told_why_not() {
     let state = Scratch::new().unwrap();
-    let tools = Tools::on(state.path(), None).unwrap();
-    tools.run(&format!("tpm2_changeauth -c o {OWNER}")).unwrap();
-    tools.run("tpm2_shutdown").unwrap();
-    drop(tools);
+    set_owner_password(state.path(), OWNER).unwrap();
     for (setting, is_owner) in [
         ("", false),
         ("tpm-owner=somebody-else", false),
@@ -128,22 +158,14 @@ fn a_tpm_is_told_that_its_power_goes_before_it_goes() {
     }
 }
 
-/// Kills the TPM when the machine has said this much, and waits for its shell.
-fn lose_tpm_at(interface: TpmInterface, bytes: usize) -> anyhow::Result<Guest> {
+/// Kills the TPM after QEMU has initialised it and before the first instruction, and waits for the shell.
+fn boot_with_dead_tpm(interface: TpmInterface) -> anyhow::Result<Guest> {
     let state = Scratch::new()?;
     let shape = shape(interface, &state).setting("shell=framed-json");
-    let mut session = Session::start(&shape, WITHIN)?;
-    let log = session.serial_log().to_path_buf();
-    if bytes > 0 {
-        // Nobody reads the line meanwhile, so what the kernel says waits in the socket.
-        poll::until("the kernel's first words", WITHIN, || {
-            let _ = session.wait_until_ready(Duration::from_millis(1));
-            let said = std::fs::metadata(&log)?.len();
-            Ok((said >= bytes as u64).then_some(()))
-        })?;
-    }
+    let mut session = Session::start(&shape.device(&["-S"]), WITHIN)?;
     let machine = session.machine().context("no machine")?;
     machine.tpm().context("no TPM")?.kill();
+    machine.qmp().resume(Deadline::after(WITHIN))?;
     session.wait_until_ready(WITHIN)?;
     Ok(Guest { session })
 }
@@ -154,7 +176,7 @@ fn a_tpm_that_dies_in_the_middle_of_the_boot_leaves_a_machine_that_says_so() {
         vec![TpmInterface::Tis, TpmInterface::Crb]
     });
     for interface in interfaces {
-        let mut guest = lose_tpm_at(interface, 0).unwrap();
+        let mut guest = boot_with_dead_tpm(interface).unwrap();
         let state = field(&mut guest, "tpm status", "tpm", "state").unwrap();
         assert_eq!(state, UNATTESTED);
         assert!(!guest.attempt("tpm quote 00").unwrap().0);

@@ -1,5 +1,5 @@
 //! The shell and its consoles.
 
+mod interop;
 mod scenarios;
-mod screen;
 mod serial;

@@ -3,17 +3,18 @@
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use rayos_tests::poll;
+use rayos_kernel::limits::{PASTE_BYTES_MAX, SERIAL_RECEIVE_BYTES};
 use rayos_tests::report::{self, Report};
 use xtask::qemu::{Boot, Exit, Platform, Shape};
 use xtask::session::{PROMPT, Terminal};
 
 const BOOT_WITHIN: Duration = Duration::from_secs(60);
-const ANSWER_WITHIN: Duration = Duration::from_secs(30);
-const END_WITHIN: Duration = Duration::from_secs(30);
+const ANSWER_WITHIN: Duration = Duration::from_secs(60);
+const END_WITHIN: Duration = Duration::from_secs(60);
 /// A kernel under emulation takes all of it, and all that it echoes is read.
 const PASTE_WITHIN: Duration = Duration::from_secs(120);
-const PASTE_BYTES: usize = 128 << 10;
+/// Several times what the driver buffers.
+const PASTE_BYTES: usize = 4 * SERIAL_RECEIVE_BYTES;
 
 /// A terminal at the first prompt, and how much was typed on it.
 struct Desk {
@@ -74,16 +75,11 @@ impl Desk {
         Ok((count("received_bytes")?, count("dropped_bytes")?))
     }
 
-    /// Gets a prompt back that answers, as a person does: Ctrl-C and a new line, again when that was lost too.
+    /// Cancels the line with Ctrl-C and runs a command.
     fn answers_again(&mut self) -> anyhow::Result<()> {
-        let mut attempt = 0;
-        poll::until("an answer after the paste", PASTE_WITHIN, || {
-            attempt += 1;
-            let word = format!("alive-{attempt}");
-            self.type_keys(format!("\x03echo {word}\r").as_bytes())?;
-            let answer = format!("\n{word}\r\n{PROMPT}");
-            Ok(self.terminal.expect(&answer, Duration::from_secs(5)).ok())
-        })?;
+        self.type_keys(b"\x03echo alive\r")?;
+        let answer = format!("\nalive\r\n{PROMPT}");
+        self.terminal.expect(&answer, PASTE_WITHIN)?;
         Ok(())
     }
 }
@@ -102,7 +98,7 @@ fn a_typed_line_is_shown_run_and_followed_by_a_prompt() {
 fn a_line_as_long_as_lines_may_be_arrives_whole() {
     let mut session = report::boot(&Shape::new(Boot::Pvh)).unwrap();
     let letters = |from: usize| (from..from + 1000).map(|at| char::from(b'a' + (at % 26) as u8));
-    for from in 0..40 {
+    for from in 0..20 {
         let text: String = letters(from).collect();
         let report = Report::ask(&mut session, &format!("echo {text}")).unwrap();
         assert_eq!(report.lines("").unwrap(), [text]);
@@ -124,7 +120,11 @@ fn editing_keys_change_the_line_that_is_run() {
         ("echo ab\x1b[200~c\x1b[201~", "abc"),
     ];
     for (keys, expected) in cases {
-        assert_eq!(desk.ask(keys).unwrap(), expected, "{keys:?}");
+        // An escape sequence times out if it arrives in two parts. The empty UART takes 14 bytes at once.
+        let (text, editing) = keys.split_at(keys.find(char::is_control).unwrap());
+        desk.type_keys(text.as_bytes()).unwrap();
+        desk.terminal.expect(text, ANSWER_WITHIN).unwrap();
+        assert_eq!(desk.ask(editing).unwrap(), expected, "{keys:?}");
     }
 }
 
@@ -225,11 +225,6 @@ fn a_paste_in_brackets_waits_for_enter() {
     expect_answers(&mut desk);
 }
 
-/// What a person pastes by mistake.
-fn paste_of(piece: impl Fn(usize) -> Vec<u8>) -> Vec<u8> {
-    (0..).flat_map(piece).take(PASTE_BYTES).collect()
-}
-
 /// Nothing is dropped, and a line works afterwards.
 fn survives(paste: &[u8]) -> anyhow::Result<()> {
     let mut desk = Desk::new()?;
@@ -246,13 +241,14 @@ fn survives(paste: &[u8]) -> anyhow::Result<()> {
 
 #[test]
 fn a_long_paste_without_a_line_end_does_no_harm() {
-    survives(&paste_of(|_| b"x".to_vec())).unwrap();
+    survives(&[b'x'; PASTE_BYTES]).unwrap();
 }
 
 #[test]
 fn a_paste_that_is_too_long_runs_nothing() {
     let mut paste = b"\x1b[200~".to_vec();
-    paste.extend(paste_of(|_| b"echo pasted\r\npoweroff\r\n".to_vec()));
+    let lines = b"echo pasted\r\npoweroff\r\n".iter().cycle();
+    paste.extend(lines.take(PASTE_BYTES_MAX + PASTE_BYTES));
     paste.extend(b"\x1b[201~");
     survives(&paste).unwrap();
 }

@@ -1,13 +1,12 @@
 //! Files on the exchange partition, written by the kernel and read by tools of the host, and the other way round.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use rayos_kernel::base::digest::{Hex, sha256};
 use rayos_kernel::base::prng::Prng;
-use rayos_tests::exchange::Exchange;
 use rayos_tests::lab::guest::Guest;
 use rayos_tests::poll;
 use xtask::qemu::devices::{Backend, Device, HARDWARE_ADDRESS, Role};
@@ -28,6 +27,7 @@ fn disk(scratch: &Scratch, mebibytes: u64) -> anyhow::Result<PathBuf> {
 
 fn boot(image: &Path) -> anyhow::Result<Guest> {
     let shape = Shape::new(Boot::Pvh)
+        .cores(1)
         .display(Display::Absent)
         .virtio(Device::new("disk0", Role::Disk(image.to_path_buf())))
         .virtio(Device::network("net0", Backend::User, HARDWARE_ADDRESS));
@@ -96,96 +96,128 @@ fn write_on_the_kernel(guest: &mut Guest, large: &[u8]) -> anyhow::Result<()> {
     guest.is_well()
 }
 
-fn read_on_the_host(exchange: &Exchange, large: &[u8]) -> anyhow::Result<()> {
-    exchange.check_table()?;
-    exchange.check()?;
-    ensure!(exchange.copy_out("NOTE.TXT")? == b"replaced by the kernel\n");
-    ensure!(exchange.copy_out(LONG_NAME)? == b"first line\nsecond line\n");
-    ensure!(exchange.copy_out("reports/of today/measurement 39.csv")? == b"39\n");
-    ensure!(sum_of(&exchange.copy_out("large from the net.bin")?) == sum_of(large));
-    let listing = exchange.list("")?;
-    ensure!(!listing.contains("gone"), "{listing}");
-    Ok(())
-}
-
-/// The host writes, a kernel that boots anew reads.
-fn the_other_way_round(scratch: &Scratch, exchange: &Exchange) -> anyhow::Result<()> {
-    let large = noise(2);
-    let file = scratch.path().join("from the host");
-    fs::write(&file, &large)?;
-    exchange.copy_in(&file, "A large file from the Host.bin")?;
-    fs::write(&file, "one\ntwo\n")?;
-    exchange.make_directory("Vom Host")?;
-    exchange.copy_in(&file, "Vom Host/ein Text für den Kern.txt")?;
-    fs::write(&file, "# a script\necho from a script\nls 'Vom Host'\n")?;
-    exchange.copy_in(&file, "start.txt")?;
-
-    let mut guest = boot(&exchange.image)?;
-    guest.expect_files()?;
-    ensure!(sum(&mut guest, "a large file from the host.BIN")? == sum_of(&large));
-    let (is_ok, said) = guest.attempt("cat 'Vom Host/ein Text für den Kern.txt'")?;
-    ensure!(is_ok && said.contains(r#"["one","two"]"#), "{said}");
-    let (is_ok, said) = guest.attempt("run start.txt")?;
-    ensure!(is_ok && said.contains("from a script"), "{said}");
-    ensure!(said.contains("ein Text für den Kern.txt"), "{said}");
-    guest.ask("rm 'A large file from the Host.bin'")?;
-    guest.ask("put 'Vom Host/answer.txt' read it")?;
-    guest.is_well()?;
-    drop(guest);
-    exchange.check()?;
-    ensure!(exchange.copy_out("Vom Host/answer.txt")? == b"read it\n");
-    ensure!(exchange.copy_out("start.txt")?.starts_with(b"# a script\n"));
-    Ok(())
-}
-
-/// A disk that the kernel lays out, and an exchange partition of that kind on it.
-fn both_sides(mebibytes: u64, expected: &str, host: Option<(u32, u32)>) -> anyhow::Result<()> {
+#[test]
+fn files_are_there_after_a_power_cut() -> anyhow::Result<()> {
     let scratch = Scratch::new()?;
-    let image = disk(&scratch, mebibytes)?;
+    let image = disk(&scratch, 4096)?;
     let mut guest = boot(&image)?;
     guest.lay_out()?;
-    if let Some((bits, sectors_a_cluster)) = host {
-        drop(guest);
-        Exchange::of(&image)?.format(bits, sectors_a_cluster)?;
-        guest = boot(&image)?;
-        guest.expect_files()?;
-    }
-    ensure!(kind(&mut guest)? == expected);
+    ensure!(kind(&mut guest)? == "FAT32");
     let large = noise(1);
     write_on_the_kernel(&mut guest, &large)?;
-    // Dropping the session kills QEMU; everything was answered.
     drop(guest);
-    let exchange = Exchange::of(&image)?;
-    read_on_the_host(&exchange, &large)?;
-    the_other_way_round(&scratch, &exchange)
+    let mut guest = boot(&image)?;
+    guest.expect_files()?;
+    for (path, content) in [
+        ("NOTE.TXT", &b"replaced by the kernel\n"[..]),
+        (LONG_NAME, b"first line\nsecond line\n"),
+        ("reports/of today/measurement 39.csv", b"39\n"),
+        ("large from the net.bin", &large),
+    ] {
+        ensure!(sum(&mut guest, path)? == sum_of(content), "{path}");
+    }
+    ensure!(!guest.attempt("cat gone.txt")?.0);
+    guest.is_well()
 }
 
-#[test]
-fn fat12_as_the_kernel_makes_it_serves_both_sides() {
-    both_sides(24, "FAT12", None).unwrap();
-}
+mod interop {
+    use std::fs;
 
-#[test]
-fn fat16_as_the_kernel_makes_it_serves_both_sides() {
-    both_sides(256, "FAT16", None).unwrap();
-}
+    use rayos_tests::exchange::Exchange;
 
-#[test]
-fn fat32_as_the_kernel_makes_it_serves_both_sides() {
-    both_sides(4096, "FAT32", None).unwrap();
-}
+    use super::*;
 
-#[test]
-fn fat12_as_the_host_makes_it_serves_both_sides() {
-    both_sides(24, "FAT12", Some((12, 4))).unwrap();
-}
+    fn read_on_the_host(exchange: &Exchange, large: &[u8]) -> anyhow::Result<()> {
+        exchange.check_table()?;
+        exchange.check()?;
+        ensure!(exchange.copy_out("NOTE.TXT")? == b"replaced by the kernel\n");
+        ensure!(exchange.copy_out(LONG_NAME)? == b"first line\nsecond line\n");
+        ensure!(exchange.copy_out("reports/of today/measurement 39.csv")? == b"39\n");
+        ensure!(sum_of(&exchange.copy_out("large from the net.bin")?) == sum_of(large));
+        let listing = exchange.list("")?;
+        ensure!(!listing.contains("gone"), "{listing}");
+        Ok(())
+    }
 
-#[test]
-fn fat16_as_the_host_makes_it_serves_both_sides() {
-    both_sides(160, "FAT16", Some((16, 2))).unwrap();
-}
+    /// The host writes, a kernel that boots anew reads.
+    fn the_other_way_round(scratch: &Scratch, exchange: &Exchange) -> anyhow::Result<()> {
+        let large = noise(2);
+        let file = scratch.path().join("from the host");
+        fs::write(&file, &large)?;
+        exchange.copy_in(&file, "A large file from the Host.bin")?;
+        fs::write(&file, "one\ntwo\n")?;
+        exchange.make_directory("Vom Host")?;
+        exchange.copy_in(&file, "Vom Host/ein Text für den Kern.txt")?;
+        fs::write(&file, "# a script\necho from a script\nls 'Vom Host'\n")?;
+        exchange.copy_in(&file, "start.txt")?;
 
-#[test]
-fn fat32_as_the_host_makes_it_serves_both_sides() {
-    both_sides(320, "FAT32", Some((32, 1))).unwrap();
+        let mut guest = boot(&exchange.image)?;
+        guest.expect_files()?;
+        ensure!(sum(&mut guest, "a large file from the host.BIN")? == sum_of(&large));
+        let (is_ok, said) = guest.attempt("cat 'Vom Host/ein Text für den Kern.txt'")?;
+        ensure!(is_ok && said.contains(r#"["one","two"]"#), "{said}");
+        let (is_ok, said) = guest.attempt("run start.txt")?;
+        ensure!(is_ok && said.contains("from a script"), "{said}");
+        ensure!(said.contains("ein Text für den Kern.txt"), "{said}");
+        guest.ask("rm 'A large file from the Host.bin'")?;
+        guest.ask("put 'Vom Host/answer.txt' read it")?;
+        guest.is_well()?;
+        drop(guest);
+        exchange.check()?;
+        ensure!(exchange.copy_out("Vom Host/answer.txt")? == b"read it\n");
+        ensure!(exchange.copy_out("start.txt")?.starts_with(b"# a script\n"));
+        Ok(())
+    }
+
+    /// A disk that the kernel lays out, and an exchange partition of that kind on it.
+    fn both_sides(mebibytes: u64, expected: &str, host: Option<(u32, u32)>) -> anyhow::Result<()> {
+        let scratch = Scratch::new()?;
+        let image = disk(&scratch, mebibytes)?;
+        let mut guest = boot(&image)?;
+        guest.lay_out()?;
+        if let Some((bits, sectors_a_cluster)) = host {
+            drop(guest);
+            Exchange::of(&image)?.format(bits, sectors_a_cluster)?;
+            guest = boot(&image)?;
+            guest.expect_files()?;
+        }
+        ensure!(kind(&mut guest)? == expected);
+        let large = noise(1);
+        write_on_the_kernel(&mut guest, &large)?;
+        // Dropping the session kills QEMU; everything was answered.
+        drop(guest);
+        let exchange = Exchange::of(&image)?;
+        read_on_the_host(&exchange, &large)?;
+        the_other_way_round(&scratch, &exchange)
+    }
+
+    #[test]
+    fn fat12_as_the_kernel_makes_it_serves_both_sides() {
+        both_sides(24, "FAT12", None).unwrap();
+    }
+
+    #[test]
+    fn fat16_as_the_kernel_makes_it_serves_both_sides() {
+        both_sides(256, "FAT16", None).unwrap();
+    }
+
+    #[test]
+    fn fat32_as_the_kernel_makes_it_serves_both_sides() {
+        both_sides(4096, "FAT32", None).unwrap();
+    }
+
+    #[test]
+    fn fat12_as_the_host_makes_it_serves_both_sides() {
+        both_sides(24, "FAT12", Some((12, 4))).unwrap();
+    }
+
+    #[test]
+    fn fat16_as_the_host_makes_it_serves_both_sides() {
+        both_sides(160, "FAT16", Some((16, 2))).unwrap();
+    }
+
+    #[test]
+    fn fat32_as_the_host_makes_it_serves_both_sides() {
+        both_sides(320, "FAT32", Some((32, 1))).unwrap();
+    }
 }

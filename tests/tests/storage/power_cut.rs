@@ -4,13 +4,13 @@
 //! acknowledged, and of the one command that was running all or nothing.
 
 use std::fs;
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
 use rayos_kernel::base::prng::Prng;
 use rayos_sim::life::{Act, State, VOLUME};
 use rayos_tests::cut_state::read;
-use rayos_tests::exchange::Exchange;
 use rayos_tests::form;
 use rayos_tests::lab::guest::Guest;
 use rayos_tests::poll;
@@ -26,13 +26,9 @@ const WITHIN: Duration = Duration::from_secs(60);
 const UNCUT_ACTS_BELOW: u64 = 4;
 /// The machine lives at most so long after these.
 const LIFE_MS_MAX: u64 = 150;
-/// Machines that live and die side by side.
-const LANES: u64 = 2;
-/// Of both lanes together: 200 in the short form.
-const CUTS_A_LANE: u64 = 100;
-const CUTS_A_LANE_LONG: u64 = 2000;
-/// Only in the long form; with `RAYOS_DISK` such a disk gets all of the above.
-const CUTS_OTHER_DISKS: u64 = 10;
+/// `crates/sim/tests/storage/power_cut.rs` cuts at every write; these cuts add the real drivers.
+const CUTS: u64 = 12;
+const CUTS_LONG: u64 = 2000;
 
 fn boot(disk: &Device) -> anyhow::Result<Guest> {
     let shape = Shape::new(Boot::Pvh)
@@ -147,8 +143,8 @@ fn is_sound(guest: &mut Guest) -> anyhow::Result<()> {
     guest.is_well()
 }
 
-fn lane(seed: u64, cuts: u64, model: Option<Model>) -> anyhow::Result<()> {
-    let scratch = Scratch::new()?;
+/// Returns the image as the last boot has repaired it.
+fn lane(scratch: &Scratch, seed: u64, cuts: u64, model: Option<Model>) -> anyhow::Result<PathBuf> {
     let image = scratch.path().join("disk.img");
     fs::File::create(&image)?.set_len(MEBIBYTES << 20)?;
     let disk = Device {
@@ -171,37 +167,47 @@ fn lane(seed: u64, cuts: u64, model: Option<Model>) -> anyhow::Result<()> {
         }
         // Dropping the guest kills QEMU.
     }
-    // What the cuts have left was repaired at the last boot.
-    Exchange::of(&image)?.check()?;
     let acknowledged = state.acts();
     ensure!(
         acknowledged > cuts,
         "only {acknowledged} acts were acknowledged"
     );
-    Ok(())
+    Ok(image)
+}
+
+fn cuts() -> u64 {
+    if form::is_long() { CUTS_LONG } else { CUTS }
 }
 
 #[test]
-fn nothing_acknowledged_is_lost_when_the_power_goes_at_any_moment() {
-    let cuts = match form::is_long() {
-        true => CUTS_A_LANE_LONG,
-        false => CUTS_A_LANE,
-    };
-    std::thread::scope(|scope| {
-        let lanes =
-            (1..=LANES).map(|seed| scope.spawn(move || lane(seed, cuts, Model::chosen_disk())));
-        let lanes: Vec<_> = lanes.collect();
-        for lane in lanes {
-            lane.join().unwrap().unwrap();
+fn nothing_acknowledged_is_lost_when_the_power_goes_at_any_moment() -> anyhow::Result<()> {
+    lane(&Scratch::new()?, 1, cuts(), Model::chosen_disk()).map(drop)
+}
+
+mod interop {
+    use rayos_tests::exchange::Exchange;
+
+    use super::*;
+
+    /// Only in the long form; with `RAYOS_DISK` such a disk gets all of the above.
+    const CUTS_OTHER_DISKS: u64 = 10;
+
+    fn lane_with_fsck(seed: u64, cuts: u64, model: Option<Model>) -> anyhow::Result<()> {
+        let scratch = Scratch::new()?;
+        Exchange::of(&lane(&scratch, seed, cuts, model)?)?.check()
+    }
+
+    #[test]
+    fn fsck_finds_no_error_after_power_cuts() -> anyhow::Result<()> {
+        lane_with_fsck(2, cuts(), Model::chosen_disk())
+    }
+
+    #[test]
+    fn the_same_holds_for_the_disks_of_other_hardware() {
+        for model in form::cases(vec![], || Model::DISKS.into()) {
+            lane_with_fsck(3, CUTS_OTHER_DISKS, Some(model))
+                .context(model.name)
+                .unwrap();
         }
-    });
-}
-
-#[test]
-fn the_same_holds_for_the_disks_of_other_hardware() {
-    for model in form::cases(vec![], || Model::DISKS.into()) {
-        lane(3, CUTS_OTHER_DISKS, Some(model))
-            .context(model.name)
-            .unwrap();
     }
 }

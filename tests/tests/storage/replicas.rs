@@ -74,10 +74,12 @@ fn expect(guest: &mut Guest, key: &str, value: &str) -> anyhow::Result<()> {
 
 fn places_of(image: &Path, text: &str) -> anyhow::Result<Vec<usize>> {
     let bytes = fs::read(image)?;
-    let pool = &bytes[POOL_FIRST..];
-    let windows = pool.windows(text.len()).enumerate();
-    let found = windows.filter(|(_, window)| *window == text.as_bytes());
-    Ok(found.map(|(at, _)| at + POOL_FIRST).collect())
+    let blocks = (POOL_FIRST..bytes.len()).step_by(4096);
+    let used = blocks.filter(|at| bytes[*at..][..4096] != [0; 4096]);
+    let places = used.flat_map(|at| at..at + 4096);
+    Ok(places
+        .filter(|at| bytes[*at..].starts_with(text.as_bytes()))
+        .collect())
 }
 
 /// Where that text stands, some bytes become others.

@@ -1,31 +1,31 @@
 //! Is what the book says true? Its commands are run, its sessions repeated, its tables compared with the code.
 
+mod sessions;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use anyhow::{Context, bail, ensure};
-use clap::{Args, FromArgMatches};
 use rayos_kernel::base::config::Config;
 use rayos_kernel::base::trace::Kind;
-use rayos_sim::scenario::{Scenario, SimTarget, is_match};
+use rayos_sim::scenario::{Scenario, SimTarget};
 use rayos_tests::book::{self, Block, Document};
-use rayos_tests::{shown, xtask_binary};
+use rayos_tests::xtask_binary;
 use xtask::deadline::Deadline;
-use xtask::session::{Failure, Session};
-use xtask::shape_options::ShapeOptions;
 use xtask::workspace::Scratch;
 use xtask::{process, workspace};
 
+const RUNS_THIS_TEST: &str = "it is what runs this test";
 const MEASURES_ALONE: &str = "it takes minutes, and measures nothing beside other tests";
 /// Commands of `sh` blocks that are not run here, each with the reason.
 const NOT_RUN: &[(&str, &str)] = &[
-    ("cargo xtask test", "it is what runs this test"),
-    ("cargo xtask test --host-only", "it is what runs this test"),
-    ("cargo xtask test --filter editor", "it runs this test"),
-    ("cargo xtask test --long", "it is what runs this test"),
+    ("cargo xtask test", RUNS_THIS_TEST),
+    ("cargo xtask test net", RUNS_THIS_TEST),
+    ("cargo xtask test --host-only", RUNS_THIS_TEST),
+    ("cargo xtask test --interop", RUNS_THIS_TEST),
+    ("cargo xtask test --long --for 1h", RUNS_THIS_TEST),
     (
         "cargo xtask lint",
         "it compiles everything once more; .ci/run calls it",
@@ -62,12 +62,11 @@ const NOT_RUN: &[(&str, &str)] = &[
         "it takes minutes, and wants a machine for itself",
     ),
 ];
+/// How the commands begin that need boot images or programs beyond those of `cargo xtask test`.
+const INTEROP: [&str; 4] = ["cargo xtask attest", "cargo xtask image", "mtype ", "time "];
 const LANGUAGES: [&str; 6] = ["sh", "console", "scenario", "text", "rust", "diff"];
 /// `cargo xtask image` may have to build.
 const COMMAND_WITHIN: Duration = Duration::from_secs(10 * 60);
-const PANIC_WITHIN: Duration = Duration::from_secs(60);
-const PROMPT: &str = "rayos> ";
-const RUN: &str = "$ cargo xtask run";
 
 fn blocks(language: &str) -> Vec<Block> {
     let blocks = book::documents()
@@ -168,6 +167,10 @@ fn is_path(name: &str) -> bool {
 
 #[test]
 fn commands_of_the_book_succeed() {
+    run_commands(false);
+}
+
+fn run_commands(interop: bool) {
     let bin = Scratch::new().unwrap();
     let cargo = bin.path().join("cargo");
     let xtask = xtask_binary::path().unwrap();
@@ -198,7 +201,8 @@ fn commands_of_the_book_succeed() {
             };
             let is_listed = NOT_RUN.iter().any(|(listed, _)| *listed == command);
             unseen.remove(command);
-            if is_listed || !done.insert(command.to_string()) {
+            let is_interop = INTEROP.iter().any(|start| command.starts_with(start));
+            if is_listed || is_interop != interop || !done.insert(command.to_string()) {
                 continue;
             }
             let mut shell = Command::new("sh");
@@ -219,124 +223,6 @@ fn commands_of_the_book_succeed() {
         ));
     }
     assert_all_true(problems);
-}
-
-/// A command of a session with what the page shows as its answer.
-struct Exchange {
-    line: String,
-    shown: Vec<String>,
-}
-
-#[test]
-fn sessions_of_the_book_can_be_repeated() {
-    let mut problems = Vec::new();
-    for block in blocks("console") {
-        if let Err(error) = repeat(&block) {
-            problems.push(format!("{}: {error:#}", block.place));
-        }
-    }
-    assert_all_true(problems);
-}
-
-fn repeat(block: &Block) -> anyhow::Result<()> {
-    let mut greeting = Vec::new();
-    let mut exchanges: Vec<Exchange> = Vec::new();
-    let mut options = None;
-    for line in &block.lines {
-        if let Some(typed) = line.strip_prefix(PROMPT) {
-            let (line, shown) = (typed.to_string(), Vec::new());
-            exchanges.push(Exchange { line, shown });
-        } else if let Some(exchange) = exchanges.last_mut() {
-            exchange.shown.push(line.clone());
-        } else if let Some(rest) = line.strip_prefix(RUN) {
-            options = Some(rest.trim());
-        } else {
-            greeting.push(line.clone());
-        }
-    }
-    if !greeting.is_empty() {
-        check_greeting(options.context("a greeting follows a command")?, &greeting)?;
-    }
-    let shape = parse_options(options.unwrap_or(""))?.equipped_shape()?;
-    let mut session = Session::boot(&shape)?;
-    for exchange in &exchanges {
-        let real = answer(&mut session, exchange)?;
-        let real: Vec<&str> = real.trim_end().lines().collect();
-        let mut shown = exchange.shown.clone();
-        while shown.last().is_some_and(String::is_empty) {
-            shown.pop();
-        }
-        ensure!(
-            is_match(&shown::patterns(&shown), &real),
-            "{}{}\nshown:\n{}\nreal:\n{}",
-            PROMPT,
-            exchange.line,
-            shown.join("\n"),
-            real.join("\n")
-        );
-    }
-    Ok(())
-}
-
-/// The kernel's answer, and the report of the panic when the page shows one.
-fn answer(session: &mut Session, exchange: &Exchange) -> anyhow::Result<String> {
-    // A page shows a person's session; this is a program's.
-    let mut text = session
-        .run(&exchange.line)?
-        .output
-        .replace("framed", "interactive");
-    let shows_panic = exchange
-        .shown
-        .iter()
-        .any(|line| line.starts_with("panic: "));
-    if shows_panic {
-        match session.wait_until_ready(PANIC_WITHIN) {
-            Err(Failure::Panicked { report, .. }) => text.push_str(&report.replace('\r', "")),
-            Err(failure) => bail!(failure),
-            Ok(()) => bail!("the kernel does not panic"),
-        }
-    }
-    Ok(text)
-}
-
-/// What an interactive shell says before its first prompt.
-fn check_greeting(options: &str, greeting: &[String]) -> anyhow::Result<()> {
-    let words = words(options);
-    let arguments: Vec<&str> = ["run"]
-        .into_iter()
-        .chain(words.iter().map(String::as_str))
-        .collect();
-    let said = xtask_binary::call(&arguments, "", COMMAND_WITHIN)?;
-    let before_prompt = said.stdout.split(PROMPT).next().unwrap_or_default();
-    let real: Vec<&str> = before_prompt
-        .lines()
-        .map(|line| line.trim_end_matches('\r'))
-        .collect();
-    ensure!(
-        is_match(&shown::patterns(greeting), &real),
-        "before the prompt stands\n{}",
-        real.join("\n")
-    );
-    Ok(())
-}
-
-fn parse_options(options: &str) -> anyhow::Result<ShapeOptions> {
-    let command = ShapeOptions::augment_args(clap::Command::new("run"));
-    let words = ["run".to_string()].into_iter().chain(words(options));
-    let matches = command.try_get_matches_from(words)?;
-    Ok(ShapeOptions::from_arg_matches(&matches)?)
-}
-
-/// Words apart by blanks, except between single quotes.
-fn words(text: &str) -> Vec<String> {
-    let mut words = Vec::new();
-    for (index, part) in text.split('\'').enumerate() {
-        match index % 2 {
-            0 => words.extend(part.split_whitespace().map(String::from)),
-            _ => words.push(part.to_string()),
-        }
-    }
-    words
 }
 
 #[test]
@@ -374,7 +260,7 @@ fn the_list_of_dependencies_is_the_one_of_cargo() {
     let page = Document::read("docs/dependencies.md");
     let mut problems = Vec::new();
     let folders = "crates/kernel crates/allocators crates/compiler crates/guest crates/image crates/sim \
-        crates/symbols crates/tls xtask xtask/checks tests";
+        crates/symbols crates/tls xtask xtask/lint xtask/verify tests";
     for folder in folders.split(' ') {
         let manifest = std::fs::read_to_string(workspace::root().join(folder).join("Cargo.toml"));
         let used = external_crates(&manifest.unwrap());
@@ -446,7 +332,7 @@ fn the_settings_are_those_of_the_parser() {
 
 #[test]
 fn the_drawing_shows_the_floors_that_lint_checks() {
-    let rules = Document::read("xtask/checks/src/lint/layers.rs").text;
+    let rules = Document::read("xtask/lint/src/layers.rs").text;
     let floors = rules
         .lines()
         .filter(|line| line.trim().starts_with("Floor::"));
@@ -489,4 +375,13 @@ fn every_kind_of_trace_event_is_explained() {
     let rows = rows(&Document::read("docs/debugging.md"), "## The trace ring");
     let explained: Vec<&str> = rows.iter().map(|row| row[0].as_str()).collect();
     assert_eq!(explained, Kind::ALL.map(Kind::name));
+}
+
+mod interop {
+    use super::*;
+
+    #[test]
+    fn commands_of_the_book_that_need_other_programs_succeed() {
+        run_commands(true);
+    }
 }

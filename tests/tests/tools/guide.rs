@@ -1,5 +1,6 @@
 //! The guides of the book, followed word for word on a copy of the tree: what they add compiles and works.
 
+use std::collections::HashSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -49,7 +50,7 @@ impl Copy {
         for name in COPIED {
             files_below(&workspace::root().join(name), &mut wanted);
         }
-        let mut kept: Vec<PathBuf> = changes
+        let mut kept: HashSet<PathBuf> = changes
             .iter()
             .map(|(path, _)| copy.root.join(path))
             .collect();
@@ -58,7 +59,7 @@ impl Copy {
             let target = copy.root.join(path);
             if !kept.contains(&target) {
                 write_if_new(&target, &fs::read(&source).unwrap());
-                kept.push(target);
+                kept.insert(target);
             }
         }
         for (path, text) in changes {
@@ -66,7 +67,7 @@ impl Copy {
         }
         let mut present = Vec::new();
         files_below(&copy.root, &mut present);
-        for path in present.iter().filter(|path| !kept.contains(path)) {
+        for path in present.iter().filter(|path| !kept.contains(*path)) {
             fs::remove_file(path).unwrap();
         }
         copy
@@ -95,10 +96,9 @@ impl Copy {
         git.current_dir(&self.root).args(["init", "--quiet"]);
         let said = process::ask(&mut git, Deadline::after(FORMAT_WITHIN)).unwrap();
         assert!(said.success, "git init: {}", said.stderr);
-        let mut arguments = vec!["run", "-p", "xtask-checks"];
-        let lint = ["--", "lint", "--rewrite"];
+        let mut arguments = vec!["run", "-p", "xtask-lint", "--"];
         let rules = RULES.iter().flat_map(|rule| ["--rule", rule]);
-        arguments.extend(lint.into_iter().chain(rules));
+        arguments.extend(rules);
         self.cargo(&arguments, &[]);
     }
 
@@ -111,7 +111,7 @@ impl Copy {
             // Compiling takes longer than these few tests run.
             .args(["--config", "profile.dev.package.rayos-kernel.opt-level=0"])
             .args(["--config", "profile.dev.package.rayos-kernel.debug=false"])
-            .args(SEPARATE.map(|name| format!("--config=profile.dev.package.{name}.debug=false")))
+            .args(SEPARATE.map(|name| format!("--config=profile.dev.package.{name}.debug=1")))
             .args(arguments)
             .env("CARGO_TARGET_DIR", workspace::cache().join("guide/target"))
             .env("CARGO_BUILD_BUILD_DIR", workspace::target())
@@ -129,7 +129,7 @@ impl Copy {
 }
 
 /// The rules that read; a build with clippy would take longer than all the rest.
-const RULES: [&str; 8] = [
+const RULES: [&str; 7] = [
     "layers",
     "unsafe",
     "shortcuts",
@@ -137,7 +137,6 @@ const RULES: [&str; 8] = [
     "length",
     "first-line",
     "names",
-    "commands",
 ];
 
 fn files_below(path: &Path, files: &mut Vec<PathBuf>) {
@@ -247,5 +246,7 @@ fn whoever_follows_the_guides_gets_what_they_promise() {
     // The new ones, and those that list commands and limits: one command more changes no other answer.
     let chosen = [("RAYOS_SCENARIO", "reminders,clock,help,limits,status")];
     copy.cargo(&["test", "-p", "rayos-sim", "scenarios::every"], &chosen);
+    let rewrite = [("RAYOS_REWRITE", "1")];
+    copy.cargo(&["test", "-p", "rayos-sim", "shell::reference"], &rewrite);
     copy.lint();
 }

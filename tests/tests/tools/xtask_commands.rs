@@ -117,15 +117,8 @@ fn exec_ends_with_3_when_the_machine_resets_before_the_last_command() {
 
 #[test]
 fn exec_ends_with_4_and_names_the_serial_log_when_time_runs_out() {
-    // The hang is found by the kernel itself, but later.
-    let said = exec(&[
-        "--cmdline",
-        "debug=1",
-        "--timeout",
-        "2",
-        "debug hang",
-        "echo never",
-    ]);
+    // The pings take 100 s.
+    let said = exec(&["--timeout", "1", "net ping 10.0.2.2 100", "echo never"]);
     ends_with(&said, 4);
     assert!(said.stderr.contains("serial log: "), "{said:?}");
 }

@@ -1,14 +1,10 @@
 //! Hostile programs in both engines of a real machine, beside an HTTP handler that has to go on answering.
 
-use std::collections::BTreeMap;
 use std::fs;
 
 use anyhow::ensure;
-use rayos_kernel::limits::NATIVE_PROGRAMS_MAX;
-use rayos_kernel::workloads::containers::program::Program;
 use rayos_sim::{hostile, programs};
-use rayos_tests::form;
-use rayos_tests::lab::containers::{Node, compiled};
+use rayos_tests::lab::containers::Node;
 use xtask::workspace::Scratch;
 
 const PORT: u16 = 8081;
@@ -34,7 +30,9 @@ fn run(engine: &'static str) -> anyhow::Result<()> {
     for hostile::Hostile { name, reason, .. } in hostile::all() {
         node.run(name, name, hostile::OPTIONS)?;
         let ending = node.ending(name)?;
-        let (_, log) = node.guest.attempt("log tail 5")?;
+        let (_, log) = node
+            .guest
+            .attempt(&format!("log tail 100 | match {name}:"))?;
         ensure!(ending.contains(reason), "{name}: {ending}");
         ensure!(
             log.contains(&format!("{name}: ")) && log.contains(reason),
@@ -63,66 +61,77 @@ fn interpreted_programs_end_with_a_reason_and_a_handler_goes_on() {
     run("interpreter").unwrap();
 }
 
-#[test]
-fn compiled_programs_end_with_a_reason_and_a_handler_goes_on() {
-    run("native").unwrap();
-}
+mod interop {
+    use std::collections::BTreeMap;
 
-#[test]
-fn compiled_mutants_end_with_a_reason_and_a_handler_goes_on() -> anyhow::Result<()> {
-    let rounds = form::cases((0..40).collect(), || (0..10_000).collect::<Vec<_>>());
-    let (scratch, mut outcomes) = (Scratch::new()?, BTreeMap::<&str, usize>::new());
-    let handler = compiled(
-        &scratch,
-        "cgi",
-        &programs::compile("cgi").map_err(anyhow::Error::msg)?,
-    )?;
-    // The others cannot be stored as images, and have no code.
-    let all = rounds.iter().zip(hostile::mutants());
-    let valid: Vec<_> = all
-        .filter(|(_, bytes)| Program::check(bytes).is_ok())
-        .collect();
-    for batch in valid.chunks(NATIVE_PROGRAMS_MAX - 1) {
-        let mut codes = vec![handler.clone()];
-        for (round, bytes) in batch {
-            codes.push(compiled(&scratch, &format!("m{round}"), bytes)?);
-        }
-        let mut node = Node::boot_with(
-            "native",
-            &xtask::compile::trust_all(&codes),
-            &[codes[0].path.clone()],
+    use rayos_kernel::limits::NATIVE_PROGRAMS_MAX;
+    use rayos_kernel::workloads::containers::program::Program;
+    use rayos_tests::form;
+    use rayos_tests::lab::containers::compiled;
+
+    use super::*;
+
+    #[test]
+    fn compiled_programs_end_with_a_reason_and_a_handler_goes_on() {
+        run("native").unwrap();
+    }
+
+    #[test]
+    fn compiled_mutants_end_with_a_reason_and_a_handler_goes_on() -> anyhow::Result<()> {
+        let rounds = form::cases((0..40).collect(), || (0..10_000).collect::<Vec<_>>());
+        let (scratch, mut outcomes) = (Scratch::new()?, BTreeMap::<&str, usize>::new());
+        let handler = compiled(
+            &scratch,
+            "cgi",
+            &programs::compile("cgi").map_err(anyhow::Error::msg)?,
         )?;
-        node.run("cgi", "cgi", &format!("--port {PORT} --handler cgi"))?;
-        for ((round, _), code) in batch.iter().zip(&codes[1..]) {
-            let outcome = run_mutant(&mut node, &format!("m{round}"), &fs::read(&code.path)?)?;
-            *outcomes.entry(outcome).or_default() += 1;
+        // The others cannot be stored as images, and have no code.
+        let all = rounds.iter().zip(hostile::mutants());
+        let valid: Vec<_> = all
+            .filter(|(_, bytes)| Program::check(bytes).is_ok())
+            .collect();
+        for batch in valid.chunks(NATIVE_PROGRAMS_MAX - 1) {
+            let mut codes = vec![handler.clone()];
+            for (round, bytes) in batch {
+                codes.push(compiled(&scratch, &format!("m{round}"), bytes)?);
+            }
+            let mut node = Node::boot_with(
+                "native",
+                &xtask::compile::trust_all(&codes),
+                &[codes[0].path.clone()],
+            )?;
+            node.run("cgi", "cgi", &format!("--port {PORT} --handler cgi"))?;
+            for ((round, _), code) in batch.iter().zip(&codes[1..]) {
+                let outcome = run_mutant(&mut node, &format!("m{round}"), &fs::read(&code.path)?)?;
+                *outcomes.entry(outcome).or_default() += 1;
+            }
+            ensure!(node.curl(PORT, "/", &["-d", "alive"])?.ends_with("alive"));
+            node.guest.is_well()?;
+            println!("up to mutant {}: {outcomes:?}", batch[batch.len() - 1].0);
         }
-        ensure!(node.curl(PORT, "/", &["-d", "alive"])?.ends_with("alive"));
-        node.guest.is_well()?;
-        println!("up to mutant {}: {outcomes:?}", batch[batch.len() - 1].0);
+        ensure!(outcomes.contains_key("failed"));
+        Ok(())
     }
-    ensure!(outcomes.contains_key("failed"));
-    Ok(())
-}
 
-fn run_mutant(node: &mut Node, name: &str, code: &[u8]) -> anyhow::Result<&'static str> {
-    node.put_file("bad.native", code)?;
-    let line = format!(
-        "containers run bad.native --name {name} {}",
-        hostile::OPTIONS
-    );
-    if let (false, why) = node.guest.attempt(&line)? {
-        ensure!(
-            why.contains("import") || why.contains("--memory"),
-            "{name}: {why}"
+    fn run_mutant(node: &mut Node, name: &str, code: &[u8]) -> anyhow::Result<&'static str> {
+        node.put_file("bad.native", code)?;
+        let line = format!(
+            "containers run bad.native --name {name} {}",
+            hostile::OPTIONS
         );
-        return Ok("refused");
+        if let (false, why) = node.guest.attempt(&line)? {
+            ensure!(
+                why.contains("import") || why.contains("--memory"),
+                "{name}: {why}"
+            );
+            return Ok("refused");
+        }
+        node.guest.attempt(&format!("containers stop {name}"))?;
+        let ending = node.ending(name)?;
+        ensure!(!ending.contains("error of RayOS"), "{name}");
+        Ok(["exited", "stopped"]
+            .into_iter()
+            .find(|it| *it == ending)
+            .unwrap_or("failed"))
     }
-    node.guest.attempt(&format!("containers stop {name}"))?;
-    let ending = node.ending(name)?;
-    ensure!(!ending.contains("error of RayOS"), "{name}");
-    Ok(["exited", "stopped"]
-        .into_iter()
-        .find(|it| *it == ending)
-        .unwrap_or("failed"))
 }

@@ -107,6 +107,7 @@ impl Options {
         };
         plan.seed = self.seed;
         plan.has_tpm = self.tpm;
+        plan.has_usual_ports = true;
         plan.disks = Some(workspace::cache().join("cluster"));
         plan
     }

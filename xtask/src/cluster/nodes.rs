@@ -45,6 +45,8 @@ pub struct Plan {
     pub has_tpm: bool,
     /// Where the disks stay when the cluster is gone; without one they go with it.
     pub disks: Option<PathBuf>,
+    /// Forwards the host ports of `PORTS` instead of free ones, which clusters side by side do not compete for.
+    pub has_usual_ports: bool,
 }
 
 impl Plan {
@@ -58,6 +60,7 @@ impl Plan {
             seed: 1,
             has_tpm: false,
             disks: None,
+            has_usual_ports: false,
         }
     }
 
@@ -124,6 +127,7 @@ pub struct Cluster {
     // The machines end before the switch, and the disks last.
     nodes: Vec<Node>,
     switch: Switch,
+    has_usual_ports: bool,
     _scratch: Scratch,
 }
 
@@ -142,6 +146,7 @@ impl Cluster {
         let mut cluster = Cluster {
             nodes: nodes.collect::<anyhow::Result<_>>()?,
             switch,
+            has_usual_ports: plan.has_usual_ports,
             _scratch: scratch,
         };
         let all: Vec<u8> = cluster.numbers().collect();
@@ -164,12 +169,13 @@ impl Cluster {
             node.session = Some(Session::start(&node.shape, BOOT_WITHIN)?);
         }
         let deadline = Deadline::after(BOOT_WITHIN);
+        let has_usual_ports = self.has_usual_ports;
         for number in nodes {
             let node = self.node(*number)?;
             node.wait(deadline)
                 .with_context(|| format!("node {number}"))?;
             lay_out(node.session.as_mut().context("the machine is off")?)?;
-            node.forward(*number)?;
+            node.forward(*number, has_usual_ports)?;
         }
         Ok(())
     }
@@ -264,11 +270,14 @@ impl Node {
         Ok(session.wait_until_ready(deadline.remaining().unwrap_or_default())?)
     }
 
-    fn forward(&mut self, number: u8) -> anyhow::Result<()> {
+    fn forward(&mut self, number: u8, has_usual_ports: bool) -> anyhow::Result<()> {
         let machine = self.session.as_mut().and_then(Session::machine);
         let machine = machine.context("the machine is off")?;
         let deadline = Deadline::after(FORWARD_WITHIN);
         let forwards = PORTS.iter().map(|(first, guest_port)| {
+            if !has_usual_ports {
+                return forward::open_free(machine, &self.shape, *guest_port, deadline);
+            }
             let usual = first + u16::from(number) - 1;
             forward::open_near(machine, &self.shape, (usual, *guest_port), deadline)
         });

@@ -323,7 +323,7 @@ mod tests {
                 .connect(switch_socket(scratch.path(), index))
                 .unwrap();
             socket
-                .set_read_timeout(Some(Duration::from_secs(20)))
+                .set_read_timeout(Some(Duration::from_secs(60)))
                 .unwrap();
             socket
         };
@@ -377,12 +377,12 @@ mod tests {
         for _ in 0..400 {
             machines[0].send(&frame(0xff, 0, 1)).unwrap();
         }
-        switch.set_weather(Weather::default());
         let count = |machine| (0..).take_while(|_| next(machine) != 2).count();
         let is_over = || switch.counters().lost + switch.counters().carried >= 800;
         while !is_over() {
             std::thread::yield_now();
         }
+        switch.set_weather(Weather::default());
         machines[0].send(&frame(0xff, 0, 2)).unwrap();
         let counts = [count(&machines[1]), count(&machines[2])];
         assert!(

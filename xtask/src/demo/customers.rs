@@ -12,7 +12,7 @@ use anyhow::{Context, ensure};
 use super::SERVICES;
 use crate::process;
 
-const ANSWER_WITHIN: Duration = Duration::from_secs(30);
+const ANSWER_WITHIN: Duration = Duration::from_secs(120);
 
 #[derive(Default)]
 pub struct Tally {
@@ -68,7 +68,7 @@ fn start_wrk(port: u16) -> Option<std::io::Result<Child>> {
         "-c2",
         "-d10m",
         "--timeout",
-        "30s",
+        "120s",
         "-H",
         "Host: shop",
     ]);

@@ -86,6 +86,7 @@ impl Demo {
     /// Waits until a node leads.
     pub fn boot(settings: &str) -> anyhow::Result<Self> {
         let mut plan = Plan::new(3);
+        plan.has_usual_ports = true;
         plan.machine = plan
             .machine
             .memory_mib(256)

@@ -1,28 +1,31 @@
-//! Installs missing tools with rustup and apt-get.
+//! Installs missing tools with rustup, apt-get and cargo.
 
 use std::process::Command;
 use std::time::Duration;
 
-use anyhow::bail;
+use anyhow::{bail, ensure};
 
 use super::needs::Finding;
 use super::remedy::{Privilege, Remedy, System};
 use crate::deadline::Deadline;
-use crate::linux;
 use crate::outcome::Unusable;
-use crate::process;
+use crate::{linux, process, progress, workspace};
 
 const RUSTUP_WITHIN: Duration = Duration::from_secs(10 * 60);
-const APT_WITHIN: Duration = Duration::from_secs(30 * 60);
+const INSTALL_WITHIN: Duration = Duration::from_secs(60 * 60);
 const ANSWER_WITHIN: Duration = Duration::from_secs(60);
 const QEMU: &str = "qemu-system-x86";
 const QEMU_UTILITIES: &str = "qemu-utils";
+
+/// Puts a question to the user; an error means no.
+pub type Confirm = dyn Fn(&str) -> anyhow::Result<()>;
 
 /// What has to be done, in this order.
 #[derive(Debug, Default)]
 pub struct Plan {
     rustup: Vec<(Vec<String>, Vec<&'static str>)>,
     packages: Vec<&'static str>,
+    crates: Vec<&'static str>,
     wants_linux_kernel: bool,
 }
 
@@ -37,6 +40,7 @@ impl Plan {
                     arguments,
                     or_packages,
                 } => plan.rustup.push((arguments, or_packages)),
+                Remedy::Crate(name) => plan.crates.push(name),
                 Remedy::LinuxKernel => plan.wants_linux_kernel = true,
                 Remedy::Advice(text) => {
                     bail!(Unusable(format!("missing: {}; {text}", finding.need.name)))
@@ -46,27 +50,27 @@ impl Plan {
         Ok(plan)
     }
 
-    pub fn execute(mut self, system: &System) -> anyhow::Result<()> {
+    /// Installs everything. `confirm` is asked before each step, and may refuse it with an error.
+    pub fn execute(mut self, system: &System, confirm: &Confirm) -> anyhow::Result<()> {
         for (arguments, or_packages) in std::mem::take(&mut self.rustup) {
-            eprintln!("+ rustup {}", arguments.join(" "));
+            let line = format!("rustup {}", arguments.join(" "));
+            confirm(&format!("Run `{line}`?"))?;
             let mut rustup = Command::new("rustup");
-            rustup
-                .current_dir(crate::workspace::root())
-                .args(&arguments);
-            let is_done = process::run(&mut rustup, Deadline::after(RUSTUP_WITHIN))
-                .is_ok_and(|status| status.success());
-            if !is_done && or_packages.is_empty() {
-                bail!(
-                    "rustup {} failed; check the network connection",
-                    arguments.join(" ")
-                );
-            }
-            if !is_done {
-                eprintln!("rustup failed; using the distribution's packages instead");
-                self.add_packages(&or_packages);
+            rustup.current_dir(workspace::root()).args(&arguments);
+            match progress::run(&line, &mut rustup, Deadline::after(RUSTUP_WITHIN)) {
+                Ok(()) => {}
+                Err(error) if or_packages.is_empty() => return Err(error),
+                Err(_) => {
+                    eprintln!("rustup failed; using the distribution's packages instead");
+                    self.add_packages(&or_packages);
+                }
             }
         }
         if !self.packages.is_empty() {
+            confirm(&format!(
+                "Install {} with apt-get?",
+                self.packages.join(" ")
+            ))?;
             apt_get(&["update"], system)?;
             let mut install = vec!["install", "-y", "--no-install-recommends"];
             install.extend(&self.packages);
@@ -75,10 +79,20 @@ impl Plan {
                 false => None,
             };
             if let Some(package) = &utilities {
-                eprintln!("{QEMU_UTILITIES} must have QEMU's version; installing {package}");
+                eprintln!("{QEMU_UTILITIES} must have the same version as QEMU: {package}");
+                confirm(&format!("Upgrade or downgrade {QEMU_UTILITIES}?"))?;
                 install.extend(["--allow-downgrades", package]);
             }
             apt_get(&install, system)?;
+        }
+        for name in &self.crates {
+            confirm(&format!(
+                "Build and install {name} with cargo? It takes some minutes."
+            ))?;
+            let mut cargo = workspace::cargo();
+            cargo.args(["install", "--locked", name]);
+            let label = format!("installing {name}");
+            progress::run(&label, &mut cargo, Deadline::after(INSTALL_WITHIN))?;
         }
         if self.wants_linux_kernel {
             linux::fetch_kernel()?;
@@ -118,6 +132,11 @@ fn apt_get(arguments: &[&str], system: &System) -> anyhow::Result<()> {
     let mut command = match system.privilege() {
         Privilege::Root => Command::new("apt-get"),
         Privilege::Sudo | Privilege::SudoWithPassword => {
+            if system.privilege() == Privilege::SudoWithPassword {
+                // The progress line would overwrite the password prompt.
+                let status = Command::new("sudo").arg("--validate").status()?;
+                ensure!(status.success(), "sudo did not accept the password");
+            }
             let mut sudo = Command::new("sudo");
             sudo.args(["DEBIAN_FRONTEND=noninteractive", "apt-get"]);
             sudo
@@ -127,19 +146,11 @@ fn apt_get(arguments: &[&str], system: &System) -> anyhow::Result<()> {
             arguments.join(" ")
         ))),
     };
-    eprintln!("+ {}apt-get {}", system.prefix(), arguments.join(" "));
     command
         .args(arguments)
         .env("DEBIAN_FRONTEND", "noninteractive");
-    let status = process::run(&mut command, Deadline::after(APT_WITHIN))?;
-    if !status.success() {
-        bail!(
-            "apt-get {} ended with {}",
-            arguments[0],
-            process::describe(status)
-        );
-    }
-    Ok(())
+    let label = format!("apt-get {}", arguments[0]);
+    progress::run(&label, &mut command, Deadline::after(INSTALL_WITHIN))
 }
 
 #[cfg(test)]
@@ -176,6 +187,21 @@ mod tests {
             1
         );
         assert!(plan.packages.contains(&"llvm-22"));
+    }
+
+    #[test]
+    fn nothing_is_installed_if_the_user_declines() {
+        let system = System::for_tests("debian", "12", true);
+        for (need, word) in [
+            ("QEMU", QEMU),
+            ("clippy", "rustup"),
+            ("cargo-nextest", "cargo"),
+        ] {
+            let plan = Plan::new(&[&missing(need)], &system).unwrap();
+            let error = plan.execute(&system, &|question| bail!("no: {question}"));
+            let error = error.unwrap_err().to_string();
+            assert!(error.starts_with("no: ") && error.contains(word), "{error}");
+        }
     }
 
     #[test]

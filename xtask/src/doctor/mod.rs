@@ -5,6 +5,7 @@ mod needs;
 mod probe;
 mod remedy;
 
+use std::io::{self, IsTerminal};
 use std::process::ExitCode;
 
 use anyhow::bail;
@@ -14,16 +15,20 @@ pub use needs::Purpose;
 
 use crate::outcome::{Outcome, Unusable};
 use crate::table::Table;
-use install::Plan;
+use install::{Confirm, Plan};
 use needs::Finding;
 use remedy::System;
 
 /// Check for required tools and show how to install missing ones
 #[derive(clap::Args, Debug)]
 pub struct Options {
-    /// Install missing tools with apt-get (as root or through sudo) and rustup
+    /// Install missing tools with apt-get (as root or through sudo), rustup and cargo
     #[arg(long)]
     install: bool,
+
+    /// Do not ask before installing
+    #[arg(long, short, requires = "install")]
+    yes: bool,
 
     /// Check only what this purpose needs (repeatable)
     #[arg(long = "for", value_name = "PURPOSE", value_enum)]
@@ -43,7 +48,8 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
     let mut findings = needs::look_for(purposes);
     let system = System::inspect();
     if options.install {
-        findings = install(purposes, findings, &system)?;
+        let confirm: &Confirm = if options.yes { &|_| Ok(()) } else { &confirm };
+        findings = install(purposes, findings, &system, confirm)?;
     }
     if options.json {
         println!("{}", as_json(&findings, &system));
@@ -71,7 +77,7 @@ pub fn require(purposes: &[Purpose]) -> anyhow::Result<()> {
     bail!(Unusable(explain(&missing, &System::inspect())))
 }
 
-/// As `require`, but installs what is missing where that needs no password.
+/// As `require`, but installs what is missing: after asking on a terminal, and elsewhere if that needs no password.
 pub fn provide(purposes: &[Purpose]) -> anyhow::Result<()> {
     let findings = needs::look_for(purposes);
     let missing = missing(&findings);
@@ -79,11 +85,31 @@ pub fn provide(purposes: &[Purpose]) -> anyhow::Result<()> {
         return Ok(());
     }
     let system = System::inspect();
-    if !system.installs_unasked() {
+    if !is_interactive() && !system.installs_unasked() {
         bail!(Unusable(explain(&missing, &system)));
     }
-    install(purposes, findings, &system)?;
+    install(purposes, findings, &system, &confirm)?;
     require(purposes)
+}
+
+fn is_interactive() -> bool {
+    io::stdin().is_terminal() && io::stderr().is_terminal()
+}
+
+/// Asks the user, if there is one.
+fn confirm(question: &str) -> anyhow::Result<()> {
+    if !is_interactive() {
+        return Ok(());
+    }
+    eprint!("{question} [y/N] ");
+    let mut answer = String::new();
+    io::stdin().read_line(&mut answer)?;
+    if !["y", "yes"].contains(&answer.trim().to_lowercase().as_str()) {
+        bail!(Unusable(
+            "cancelled; `cargo xtask doctor` lists what is missing".to_string()
+        ));
+    }
+    Ok(())
 }
 
 /// Installs what is missing and looks again. What comes may have needs of its own (another compiler wants another
@@ -92,6 +118,7 @@ fn install(
     purposes: &[Purpose],
     mut findings: Vec<Finding>,
     system: &System,
+    confirm: &Confirm,
 ) -> anyhow::Result<Vec<Finding>> {
     let mut tried = Vec::new();
     loop {
@@ -100,8 +127,8 @@ fn install(
         if missing.is_empty() || names == tried {
             return Ok(findings);
         }
-        eprintln!("installing what is missing: {}", names.join(", "));
-        Plan::new(&missing, system)?.execute(system)?;
+        eprintln!("missing: {}", names.join(", "));
+        Plan::new(&missing, system)?.execute(system, confirm)?;
         tried = names;
         findings = needs::look_for(purposes);
     }

@@ -37,6 +37,8 @@ pub enum Remedy {
         arguments: Vec<String>,
         or_packages: Vec<&'static str>,
     },
+    /// A program that `cargo install` builds.
+    Crate(&'static str),
     /// Downloaded by xtask itself into the target directory.
     LinuxKernel,
     /// What a person has to do.
@@ -195,6 +197,7 @@ impl Remedy {
                 format!("{}apt-get install -y {}", system.prefix(), names.join(" "))
             }
             Remedy::Rustup { arguments, .. } => format!("rustup {}", arguments.join(" ")),
+            Remedy::Crate(name) => format!("cargo install --locked {name}"),
             Remedy::LinuxKernel => "cargo xtask doctor --install".to_string(),
             Remedy::Advice(text) => text.to_string(),
         }

@@ -4,17 +4,17 @@ use std::collections::hash_map::DefaultHasher;
 use std::fs;
 use std::hash::{Hash, Hasher};
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use anyhow::{Context, bail};
+use anyhow::Context;
 
 use super::compiler::{self, Compiler};
 use super::loader;
 use crate::deadline::Deadline;
-use crate::{process, workspace};
+use crate::{progress, workspace};
 
-/// The stages take about four minutes on two busy cores. A build that takes this long waits for a stalled download.
+/// The stages take about four minutes on two busy cores. A build that takes this long waits for a stalled download,
+/// and is started once more.
 const BUILD_WITHIN: [Duration; 2] = [Duration::from_secs(15 * 60), Duration::from_secs(30 * 60)];
 
 const SOURCES: &[&str] = &["Cargo.toml", "Cargo.lock", "src/main.rs"];
@@ -70,39 +70,26 @@ fn sources() -> PathBuf {
 }
 
 fn build(compiler: &Compiler, directory: &Path, program: &Path) -> anyhow::Result<()> {
-    eprintln!("building the boot loader of the disk images; this takes some minutes, once");
     let loader = loader::prepare(compiler, directory)?;
     let crate_copy = copy_crate(directory, &loader)?;
     let target = directory.join("build");
-    for (attempt, time) in BUILD_WITHIN.into_iter().enumerate() {
-        let mut cargo = compiler.cargo();
-        // The warnings are about code of others, and nobody who waits for an image can do anything about them.
-        cargo
-            .env("RUSTFLAGS", "--cap-lints=allow")
-            .current_dir(&crate_copy)
-            .args(["build", "--quiet", "--release", "--target-dir"])
-            .arg(&target);
-        match run_within(&mut cargo, Deadline::after(time))? {
-            Some(true) => {
-                let built = target.join("release/rayos-image");
-                fs::copy(&built, program)
-                    .with_context(|| format!("{} does not exist", built.display()))?;
-                return Ok(());
-            }
-            Some(false) => bail!(
-                "the boot loader of the disk images does not build with {}",
-                compiler.version
-            ),
-            None if attempt + 1 < BUILD_WITHIN.len() => {
-                eprintln!(
-                    "the build made no progress for {} minutes; trying once more",
-                    time.as_secs() / 60
-                );
-            }
-            None => {}
-        }
+    let mut cargo = compiler.cargo();
+    // The boot stages have profiles of their own. The builder only copies files, and needs no optimisation.
+    cargo
+        .env("RUSTFLAGS", "--cap-lints=allow")
+        .env("CARGO_PROFILE_DEV_DEBUG", "false")
+        .current_dir(&crate_copy)
+        .args(["build", "--target-dir"])
+        .arg(&target);
+    let mut attempt = |deadline| progress::run("building the boot loader", &mut cargo, deadline);
+    let first = Deadline::after(BUILD_WITHIN[0]);
+    match attempt(first) {
+        Err(_) if first.is_over() => attempt(Deadline::after(BUILD_WITHIN[1]))?,
+        result => result?,
     }
-    bail!("building the boot loader timed out; check that cargo can reach the crate registry")
+    let built = target.join("debug/rayos-image");
+    fs::copy(&built, program).with_context(|| format!("{} does not exist", built.display()))?;
+    Ok(())
 }
 
 /// Copies the crate beside the changed loader and points it there, so that the checkout stays as it is.
@@ -121,42 +108,4 @@ fn copy_crate(directory: &Path, loader: &Path) -> anyhow::Result<PathBuf> {
     ));
     fs::write(&manifest, text).with_context(failed)?;
     Ok(copy)
-}
-
-/// Runs a command; whether it succeeded, or `None` when it had to be killed with all that it started.
-fn run_within(command: &mut Command, deadline: Deadline) -> anyhow::Result<Option<bool>> {
-    let mut child = command
-        .stdin(Stdio::null())
-        .spawn()
-        .context("cannot start cargo")?;
-    match process::wait(&mut child, deadline)? {
-        Some(status) => Ok(Some(status.success())),
-        None => {
-            process::stop_with_descendants(&mut child);
-            Ok(None)
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_command_within_its_time_tells_whether_it_succeeded() {
-        let soon = Deadline::after(Duration::from_secs(20));
-        assert_eq!(
-            run_within(&mut Command::new("true"), soon).unwrap(),
-            Some(true)
-        );
-        assert_eq!(
-            run_within(&mut Command::new("false"), soon).unwrap(),
-            Some(false)
-        );
-        let now = Deadline::after(Duration::ZERO);
-        assert_eq!(
-            run_within(Command::new("sleep").arg("600"), now).unwrap(),
-            None
-        );
-    }
 }

@@ -154,6 +154,11 @@ impl Machine {
         self.serial.take()
     }
 
+    /// QEMU's process.
+    pub fn pid(&self) -> u32 {
+        self.child.id()
+    }
+
     pub fn qmp(&mut self) -> &mut Qmp {
         &mut self.qmp
     }

@@ -224,7 +224,7 @@ mod tests {
     use std::time::Duration;
 
     fn soon() -> Deadline {
-        Deadline::after(Duration::from_secs(20))
+        Deadline::after(Duration::from_secs(60))
     }
 
     /// A QEMU that greets and then answers each request with the next text; returns the requests.

@@ -18,7 +18,7 @@ use crate::workspace::Scratch;
 pub const PROGRAM: &str = "swtpm";
 
 /// What it takes to open two sockets.
-const READY_WITHIN: Duration = Duration::from_secs(20);
+const READY_WITHIN: Duration = Duration::from_secs(60);
 /// At which swtpm writes down the bytes of commands and answers.
 const DIARY_LEVEL: u32 = 20;
 const LOOK_AGAIN_AFTER: Duration = Duration::from_millis(1);
@@ -162,6 +162,11 @@ impl Swtpm {
         &self.control
     }
 
+    /// The socket that takes TPM commands, unless the TPM is a machine's.
+    pub fn commands(&self) -> Option<&Path> {
+        self.commands.as_deref()
+    }
+
     /// What `TPM2TOOLS_TCTI` says so that tools reach it.
     pub fn tools_address(&self) -> Option<String> {
         let path = self.commands.as_ref()?;
@@ -171,6 +176,10 @@ impl Swtpm {
     /// Takes the TPM away from a running machine.
     pub fn kill(&mut self) {
         process::stop(&mut self.child);
+    }
+
+    pub fn pid(&self) -> u32 {
+        self.child.id()
     }
 }
 

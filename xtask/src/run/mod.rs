@@ -79,8 +79,7 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
         shape = shape.setting(&ssh::setting(file.as_deref())?);
     }
     if options.gdb {
-        // With full debug information.
-        shape.build = Build::Release;
+        shape.build = Build::Gdb;
     }
     if kernel::is_stale(shape.build) {
         doctor::provide(&[Purpose::Build])?;

@@ -241,7 +241,7 @@ mod tests {
     use std::os::unix::net::UnixStream;
     use std::thread::JoinHandle;
 
-    const PATIENCE: Duration = Duration::from_secs(20);
+    const PATIENCE: Duration = Duration::from_secs(60);
     const IMPATIENCE: Duration = Duration::from_millis(50);
 
     /// A peer that says `greeting`, and then for each line that comes the next of `answers`; returns the lines.

@@ -40,6 +40,10 @@ pub struct Line {
 impl Line {
     /// Builds what has to be built, starts the machine and holds its serial line. The time begins after the build.
     pub fn boot(shape: &Shape, within: Duration) -> Result<Line, Failure> {
+        // Before anything is built for it.
+        if let Some(problem) = shape.problem() {
+            return Err(Failure::Unusable(problem));
+        }
         let start = || {
             let kernel = kernel::ensure(shape.build)?;
             let payload = Payload::prepare(shape, &kernel)?;

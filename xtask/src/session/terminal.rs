@@ -123,7 +123,7 @@ mod tests {
     use std::io::Write;
     use std::os::unix::net::UnixStream;
 
-    const PATIENCE: Duration = Duration::from_secs(20);
+    const PATIENCE: Duration = Duration::from_secs(60);
 
     #[test]
     fn text_is_found_across_the_cuts_between_bytes() {

@@ -1,113 +1,228 @@
-//! `test`: runs all tests and adds up the results.
+//! `test`: builds what the selected tests need, and runs them with cargo-nextest.
+//!
+//! nextest isolates and schedules the tests, stops those that hang, and writes JUnit XML; its settings are in
+//! `.config/nextest.toml`. This module adds the tools and kernels that tests need, and an estimate of the time left.
 
-mod libtest;
-mod stage;
+mod nextest;
+mod results;
+mod selection;
 
+use std::fs;
 use std::panic::resume_unwind;
-use std::process::{Command, ExitCode};
+use std::path::PathBuf;
+use std::process::ExitCode;
 use std::thread;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-use crate::delegate;
+use anyhow::{Context, bail};
+
 use crate::doctor::{self, Purpose};
-use crate::image;
 use crate::kernel::{self, Build};
-use crate::outcome::Outcome;
-use crate::workspace;
-use stage::{Detail, Tally};
+use crate::outcome::{Outcome, Unusable};
+use crate::{compile, delegate, guest, image, workspace};
+use nextest::{Nextest, Test};
+use results::Results;
+use selection::{MACHINE_TESTS, Selection};
 
 /// Tells tests to run their long form.
 pub const LONG_VARIABLE: &str = "RAYOS_LONG";
-/// The package whose tests boot machines.
-const MACHINE_TESTS: &str = "rayos-tests";
+/// Names the file in which tests record what they skip.
+pub const SKIP_LOG_VARIABLE: &str = "RAYOS_SKIP_LOG";
+/// The time that each seed search has in a long run.
+const SEARCH_VARIABLE: &str = "RAYOS_SEARCH_SECONDS";
+/// The number of tests that nextest runs at a time.
+const THREADS_VARIABLE: &str = "NEXTEST_TEST_THREADS";
+/// How the names of seed searches end.
+const SEARCH_SUFFIX: &str = "_for_any_seed";
 
-/// Run all tests; the last line is `N passed, N failed`
+/// Run the tests; the last line is `N passed, N failed`
 #[derive(clap::Args, Debug)]
 pub struct Options {
-    /// Run only tests whose name contains this text
-    #[arg(long, value_name = "TEXT")]
-    filter: Option<String>,
+    /// Run only these areas (net, storage, cluster, ...), or tests whose name contains the text
+    #[arg(value_name = "AREA|NAME")]
+    filters: Vec<String>,
+
+    /// Run the tests that need boot images or large outside programs, on the optimised kernel
+    #[arg(long)]
+    interop: bool,
+
+    /// Run soak tests at full length, and search for failing seeds
+    #[arg(long)]
+    long: bool,
+
+    /// Time for all seed searches of --long together, as in 90s, 10m or 8h
+    #[arg(long = "for", value_name = "TIME", requires = "long", default_value = "10m", value_parser = parse_duration)]
+    search_time: Duration,
 
     /// Run only tests that need no QEMU
     #[arg(long)]
     host_only: bool,
 
-    /// Run the long versions of tests, with minutes of load
+    /// Boot the optimised kernel instead of the one that `run` boots
     #[arg(long)]
-    long: bool,
+    release: bool,
+
+    /// Write the results to this file as JUnit XML
+    #[arg(long, value_name = "FILE")]
+    junit: Option<PathBuf>,
+
+    /// Print the names of the tests instead of running them
+    #[arg(long)]
+    list: bool,
+}
+
+impl Options {
+    fn build(&self) -> Build {
+        match self.release || self.interop {
+            true => Build::Release,
+            false => Build::Quick,
+        }
+    }
+
+    /// Installs the tools that machine tests and interop tests need.
+    fn provide_tools(&self) -> anyhow::Result<()> {
+        doctor::provide(match (self.interop, self.long) {
+            (false, _) => &[Purpose::Tests],
+            (true, false) => &[Purpose::Tests, Purpose::Interop],
+            (true, true) => &[Purpose::Tests, Purpose::Interop, Purpose::Programs],
+        })
+    }
 }
 
 pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
     let started = Instant::now();
-    if !options.host_only {
-        let purposes: &[Purpose] = match options.long {
-            true => &[Purpose::Tests, Purpose::Programs],
-            false => &[Purpose::Tests],
-        };
-        doctor::provide(purposes)?;
+    let selection = Selection::new(&workspace::root(), &options.filters, options.host_only)?;
+    doctor::provide(&[Purpose::HostTests])?;
+    let mut nextest = Nextest::new(&selection, options.interop);
+    if options.list {
+        for test in selected(&nextest, options)? {
+            println!("{test}");
+        }
+        return Ok(Outcome::Success.into());
     }
-    let mut tally = Tally::default();
-    // For minutes, each of the large compilations uses only one core.
-    let kernel_build =
-        (!options.host_only).then(|| thread::spawn(|| kernel::ensure(Build::Release)));
 
-    let mut host = cargo_test(options);
-    host.args(["--workspace", "--exclude", MACHINE_TESTS]);
-    finish(&mut host, options);
-    let on_host = stage::run("host", &mut host, Detail::Binaries);
-    // Before any error returns, so that no compiler is left running.
-    let built = kernel_build.map(|it| it.join().unwrap_or_else(|panic| resume_unwind(panic)));
-    tally.add(on_host?);
+    let tests = if options.filters.is_empty() && !options.host_only {
+        options.provide_tools()?;
+        // Each compilation of the kernel uses only one core for its first minute.
+        let (tests, built) = thread::scope(|scope| {
+            let built = scope.spawn(|| kernel::ensure(options.build()));
+            (selected(&nextest, options), built.join())
+        });
+        built.unwrap_or_else(|panic| resume_unwind(panic))?;
+        tests?
+    } else {
+        selected(&nextest, options)?
+    };
+    if tests.iter().any(|test| test.package == MACHINE_TESTS) {
+        nextest.env(kernel::KERNEL_VARIABLE, prepare_machines(options)?);
+    } else if options.interop {
+        options.provide_tools()?;
+    }
+    if options.long {
+        nextest.env(LONG_VARIABLE, "1");
+        let seconds = search_time(&tests, options.search_time).as_secs();
+        nextest.env(SEARCH_VARIABLE, seconds.to_string());
+    }
+    if !options.long && !options.interop && std::env::var_os(THREADS_VARIABLE).is_none() {
+        // Machine tests often wait for a timer of the kernel, which would leave a core idle.
+        nextest.env(THREADS_VARIABLE, (cores() + 1).to_string());
+    }
+    let skip_log = workspace::cache().join("skipped.txt");
+    fs::create_dir_all(workspace::cache())?;
+    fs::write(&skip_log, "")?;
+    nextest.env(SKIP_LOG_VARIABLE, &skip_log);
 
-    if let Some(built) = built {
-        // What takes minutes the first time is built here and not within a test, where it would look like a hang.
-        let prepared = delegate::prepare().and_then(|()| image::prepare());
-        match prepared.and(built) {
-            Ok(kernel) => {
-                let mut machine = cargo_test(options);
-                machine
-                    .args(["--package", MACHINE_TESTS])
-                    .env(kernel::KERNEL_VARIABLE, kernel);
-                finish(&mut machine, options);
-                tally.add(stage::run("machine", &mut machine, Detail::Tests)?);
-            }
-            // The host's results still count, and the last line still comes.
-            Err(error) => {
-                eprintln!("error: {error:#}");
-                tally.add(Tally::failure(
-                    "the build of the kernel or of the images' boot loader",
-                ));
-            }
+    let history = match options.long {
+        true => workspace::cache().join("test-times-long.json"),
+        false => workspace::cache().join("test-times.json"),
+    };
+    let mut results = Results::new(&tests, &history);
+    let junit_report = Nextest::junit_report(options.long);
+    // A run that ends early must not pass the previous report off as its own.
+    let _ = fs::remove_file(&junit_report);
+    let is_success = nextest.run(&mut results, options.long)? && results.have_all_passed();
+    results.save(&history)?;
+    let skipped = fs::read_to_string(&skip_log)?.lines().count();
+    if skipped > 0 {
+        println!("{skipped} cases were skipped; see {}", skip_log.display());
+    }
+    println!("{}", results.report(started.elapsed()));
+    if let Some(file) = &options.junit {
+        fs::copy(junit_report, file).with_context(|| format!("cannot write {}", file.display()))?;
+    }
+    Ok(match is_success {
+        true => Outcome::Success.into(),
+        false => Outcome::Failure.into(),
+    })
+}
+
+/// Builds the test programs, and returns the selected tests. Selecting none is an error.
+fn selected(nextest: &Nextest, options: &Options) -> anyhow::Result<Vec<Test>> {
+    let (tests, other_tier): (Vec<Test>, Vec<Test>) = nextest
+        .list()?
+        .into_iter()
+        .partition(|test| test.is_interop() == options.interop);
+    if tests.is_empty() {
+        let filters = options.filters.join(" ");
+        bail!(Unusable(match (other_tier.is_empty(), options.interop) {
+            (true, _) => format!("no test matches \"{filters}\""),
+            (false, false) => format!("only interop tests match \"{filters}\"; add --interop"),
+            (false, true) => format!("no interop test matches \"{filters}\"; omit --interop"),
+        }));
+    }
+    Ok(tests)
+}
+
+/// Builds what would take minutes inside a test and look like a hang. Returns the kernel.
+fn prepare_machines(options: &Options) -> anyhow::Result<PathBuf> {
+    options.provide_tools()?;
+    let kernel = kernel::ensure(options.build())?;
+    if options.filters.is_empty() {
+        // Few tests need these, and they build them if they are missing.
+        guest::build_program()?;
+        if options.interop {
+            image::prepare()?;
+            compile::host_compiler()?;
+        }
+    } else {
+        // The selected packages may not include these.
+        delegate::prepare(delegate::VERIFY)?;
+        delegate::prepare(delegate::SIM)?;
+    }
+    Ok(kernel)
+}
+
+/// Divides the total among the searches, which run one on each core.
+fn search_time(tests: &[Test], total: Duration) -> Duration {
+    let is_search = |test: &&Test| test.name.ends_with(SEARCH_SUFFIX);
+    let rounds = tests.iter().filter(is_search).count().div_ceil(cores());
+    (total / rounds.max(1) as u32).max(Duration::from_secs(1))
+}
+
+fn cores() -> usize {
+    thread::available_parallelism().map_or(1, usize::from)
+}
+
+fn parse_duration(text: &str) -> Result<Duration, &'static str> {
+    [('s', 1), ('m', 60), ('h', 3600)]
+        .into_iter()
+        .find_map(|(unit, seconds)| {
+            let count: u32 = text.strip_suffix(unit)?.parse().ok()?;
+            Some(Duration::from_secs(u64::from(count) * seconds))
+        })
+        .ok_or("expected a number with the unit s, m or h")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_duration_needs_a_unit() {
+        assert_eq!(parse_duration("90s"), Ok(Duration::from_secs(90)));
+        assert_eq!(parse_duration("8h"), Ok(Duration::from_secs(8 * 3600)));
+        for text in ["", "10", "m", "-1m", "1.5h"] {
+            assert!(parse_duration(text).is_err(), "{text}");
         }
     }
-    if let (Some(filter), true) = (&options.filter, tally.is_empty()) {
-        eprintln!("error: no test name contains \"{filter}\"");
-        println!("{}", tally.report(started.elapsed()));
-        return Ok(Outcome::Unusable.into());
-    }
-    println!("{}", tally.report(started.elapsed()));
-    Ok(if tally.has_failed() {
-        Outcome::Failure
-    } else {
-        Outcome::Success
-    }
-    .into())
-}
-
-fn cargo_test(options: &Options) -> Command {
-    let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-    command
-        .current_dir(workspace::root())
-        .args(["test", "--no-fail-fast"]);
-    if options.long {
-        command.env(LONG_VARIABLE, "1");
-    }
-    command
-}
-
-/// Adds what goes to the test binaries themselves.
-fn finish(command: &mut Command, options: &Options) {
-    let cores = thread::available_parallelism().map_or(1, |cores| cores.get());
-    command.args(["--", "--test-threads", &cores.to_string()]);
-    command.args(&options.filter);
 }

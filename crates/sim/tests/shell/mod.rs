@@ -4,5 +4,6 @@ mod framed;
 mod interactive;
 mod json;
 mod operations;
+mod reference;
 mod scenarios;
 mod terminal;

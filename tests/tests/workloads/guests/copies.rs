@@ -1,10 +1,9 @@
 //! Clones, snapshots, and migration between two nodes, seen by a client.
 
-use std::io::{BufRead, BufReader, Write};
+use std::io::{BufRead, BufReader, ErrorKind, Write};
 use std::net::TcpStream;
 use std::time::Instant;
 
-use rayos_tests::form;
 use rayos_tests::lab::{BRIDGE, HOST, Lab};
 
 use super::*;
@@ -14,11 +13,13 @@ pub struct Client(BufReader<TcpStream>);
 
 impl Client {
     pub fn connect(lab: &Lab, host: u8) -> Result<Self> {
-        let stream = lab.within(|| {
-            Ok(TcpStream::connect_timeout(
-                &([10, 78, 0, host], 80).into(),
-                WITHIN,
-            )?)
+        let address = ([10, 78, 0, host], 80).into();
+        let stream = poll::until("the guest to answer ARP", WITHIN, || {
+            // Linux gives up on a neighbour after three seconds, and the guest may still be booting.
+            lab.within(|| match TcpStream::connect_timeout(&address, WITHIN) {
+                Err(error) if error.kind() == ErrorKind::HostUnreachable => Ok(None),
+                result => Ok(Some(result?)),
+            })
         })?;
         stream.set_read_timeout(Some(WITHIN))?;
         Ok(Self(BufReader::new(stream)))
@@ -161,27 +162,31 @@ fn a_web_server_is_cloned_saved_and_moved_with_its_disk_and_connections() -> Res
     client.get().map(drop)
 }
 
+/// A frame arrives while compression has the machine locked. The guest has no timer that would wake it.
 #[test]
-fn linux_moves_while_it_serves() -> Result<()> {
-    const SERVER: &str = r#"while read a && read b; do printf "HTTP/1.1 200 OK\nContent-Length: 11\n\n%10d\n" $((n += 1)); done"#;
-    if !form::is_long() {
-        form::say_skipped("it takes a minute; `cargo xtask test --long` runs it");
-        return Ok(());
-    }
-    let (lab, [mut first, mut second]) = cluster(System::Debian, "")?;
-    first.start(
+fn an_idle_machine_still_answers_after_its_memory_was_compressed() -> Result<()> {
+    let lab = Lab::new()?;
+    lab.namespace()
+        .ip(&format!("addr add 10.78.0.1/24 dev {BRIDGE}"))?;
+    let mut node = Node::boot(lab.shape().cores(1), System::Small)?;
+    node.start(
         "web",
-        &format!(
-            "{LINUX} mem=96 'cmdline=console=ttyS0 quiet cryptomgr.notests address=10.78.0.9/24'"
-        ),
+        &format!("{SMALL} mac=020000000009 cmdline=subnet=10.78.0.0"),
     )?;
-    first.printed("web", "/ #")?;
-    first.all(&[
-        "vm type web 'head -n 1 >/serve; nc -l -p 80 -e sh /serve'",
-        &format!("vm type web '{SERVER}'"),
-    ])?;
-    let mut client = poll::until("the server", WITHIN, || Ok(Client::connect(&lab, 9).ok()))?;
-    client.follow(&mut first, "vm migrate web 2")?;
-    second.ask("vm stop web")?;
-    first.expect_nothing_left()
+    node.printed("web", "address")?;
+    node.ask("compress level best")?;
+    let mut clients = Vec::new();
+    // On fast and slow hosts, some of these delays end within the compression.
+    for delay_ms in [10, 20, 40, 80, 160, 320] {
+        std::thread::scope(|scope| {
+            let compressing = scope.spawn(|| node.ask("compress run").map(drop));
+            poll::hold(Duration::from_millis(delay_ms));
+            clients.push(Client::connect(&lab, 9)?);
+            compressing.join().expect("it does not panic")
+        })?;
+    }
+    for (client, count) in clients.iter_mut().zip(1..) {
+        assert_eq!(client.get()?, count);
+    }
+    Ok(())
 }

@@ -2,7 +2,7 @@
 
 mod copies;
 mod devices;
-mod linux;
+mod interop;
 mod networks;
 mod scheduled;
 mod zones;
@@ -22,7 +22,6 @@ use xtask::workspace::Scratch;
 
 const WITHIN: Duration = Duration::from_secs(180);
 const SMALL: &str = "kernel=vmlinuz mem=16 net=eth0";
-const LINUX: &str = "kernel=vmlinuz initrd=initrd net=eth0";
 
 /// A node whose disk has the files of a guest.
 struct Node {

@@ -1,0 +1,3 @@
+//! The SSH server against OpenSSH.
+
+mod ssh;

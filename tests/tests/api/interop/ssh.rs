@@ -1,0 +1,99 @@
+//! The SSH server of a node with 64 MiB against OpenSSH; in the long form also against Ansible and ssh-audit.
+
+use std::fs::{self, File};
+use std::net::IpAddr;
+use std::process::Command;
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use rayos_tests::lab::guest::Guest;
+use rayos_tests::lab::{GUEST, Lab, shell};
+use rayos_tests::{form, poll};
+use xtask::deadline::Deadline;
+use xtask::process;
+use xtask::qemu::devices::{Device, Role};
+
+const WITHIN: Duration = Duration::from_secs(60);
+const INSTALLED_WITHIN: Duration = Duration::from_secs(600);
+/// Functions of `tests/ssh/client.py`; later ones use the files of earlier ones.
+const PARTS: [&str; 8] = [
+    "commands",
+    "algorithms",
+    "threats",
+    "terminals",
+    "rights",
+    "files",
+    "volumes",
+    "hostile",
+];
+
+#[test]
+fn openssh_logs_in_and_copies_files_whatever_other_clients_do() -> anyhow::Result<()> {
+    let lab = Lab::new()?;
+    let files = lab.scratch().path();
+    shell(
+        &lab,
+        "for kind in ed25519 ecdsa rsa; do ssh-keygen -qN '' -t $kind -f $kind; done",
+    )?;
+    let key = shell(&lab, "cut -d' ' -f2 ed25519.pub")?;
+    let image = files.join("disk.img");
+    File::create(&image)?.set_len(128 << 20)?;
+    let shape = lab
+        .shape()
+        .memory_mib(64)
+        .setting(&format!("ssh-key={}", key.trim()));
+    let mut guest = Guest::boot(&shape.virtio(Device::new("disk0", Role::Disk(image))))?;
+    guest.expect_reachable(&lab, IpAddr::V4(GUEST))?;
+    guest.lay_out()?;
+    let status = guest.ask("ssh")?;
+    let host_key = status.fields("server")?["host_key"]
+        .as_str()
+        .context("no host key")?
+        .to_string();
+    fs::write(files.join("known_hosts"), format!("{GUEST} {host_key}\n"))?;
+    let config = format!(
+        "HostName {GUEST}\nBatchMode yes\nIdentitiesOnly yes\nUserKnownHostsFile known_hosts\nStrictHostKeyChecking yes\n\
+         Host node\nIdentityFile ed25519\n"
+    );
+    fs::write(files.join("config"), config)?;
+
+    let run = |part: &str| {
+        let said = shell(
+            &lab,
+            &format!("python3 $tests/ssh/client.py {part} {GUEST}"),
+        )?;
+        println!("{part}: {said}");
+        anyhow::Ok(())
+    };
+    let failures: Vec<_> = PARTS.into_iter().filter_map(|it| run(it).err()).collect();
+    ensure!(failures.is_empty(), "{failures:#?}");
+    if form::is_long() {
+        let mut pip = Command::new("python3");
+        pip.args(
+            "-m pip install --quiet --no-compile ansible-core ssh-audit==3.9.0 --target".split(' '),
+        );
+        let said = process::ask(
+            pip.arg(files.join("tools")),
+            Deadline::after(INSTALLED_WITHIN),
+        )?;
+        ensure!(
+            said.success,
+            "cannot install Ansible and ssh-audit: {}",
+            said.stderr
+        );
+        ["outside", "speed"].into_iter().try_for_each(run)?;
+    } else {
+        form::say_skipped(
+            "Ansible and ssh-audit, which pip must install; `cargo xtask test --interop --long` runs them",
+        );
+    }
+    poll::until("all clients to be gone", WITHIN, || {
+        let mut usage = guest.usage()?.into_iter();
+        let is_left = |(name, used): (String, u64)| {
+            name.starts_with("SSH_") && name != "SSH_KEYS_MAX" && used > 0
+        };
+        Ok((!usage.any(is_left)).then_some(()))
+    })?;
+    guest.is_well()?;
+    run("poweroff")
+}

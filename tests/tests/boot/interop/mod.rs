@@ -1,0 +1,5 @@
+//! Boots from disk images.
+
+mod bochs;
+mod images;
+mod pvh_disk;

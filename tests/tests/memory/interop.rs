@@ -1,0 +1,203 @@
+//! Pages of compiled containers survive compression and compaction.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, ensure};
+use rayos_tests::lab::containers::{Node, WITHIN};
+use rayos_tests::{form, poll};
+use xtask::bench::{PAGES_SOURCE, pages_checked};
+use xtask::qemu::Shape;
+use xtask::workspace::Scratch;
+use xtask::{compile, examples};
+
+fn boot(memory_mib: u32, cores: u32) -> Result<Node> {
+    boot_shaped(|shape| shape.memory_mib(memory_mib).cores(cores))
+}
+
+fn boot_shaped(change: impl Fn(Shape) -> Shape) -> Result<Node> {
+    let scratch = Scratch::new()?;
+    let module = examples::build(PAGES_SOURCE, scratch.path())?;
+    let code = compile::program(&module, &scratch.path().join("pages.native"))?;
+    Node::boot_shaped("native", &[code.path], |shape| {
+        change(shape).setting(&code.setting)
+    })
+}
+
+fn start(node: &mut Node, number: u64, mebibytes: u64, rest: &str) -> Result<()> {
+    let options = format!(
+        "--memory {}M -- {mebibytes} {number} {rest}",
+        mebibytes + 4.max(mebibytes / 25)
+    );
+    node.run("pages", &format!("p{number}"), &options)
+}
+
+fn checked(node: &mut Node, number: u64) -> Result<u64> {
+    let pages = pages_checked(
+        &node
+            .guest
+            .attempt(&format!("containers logs p{number} --tail 1"))?
+            .1,
+    )?;
+    let ending = node.cell(&format!("p{number}"), "ending")?;
+    ensure!(
+        ending == "",
+        "p{number}: {ending}, {}",
+        node.guest.attempt("mem")?.1
+    );
+    Ok(pages)
+}
+
+/// Waits until the first programs have checked so much more; returns all pages that they have checked.
+fn expect_round(node: &mut Node, programs: u64, mebibytes: u64) -> Result<u64> {
+    let before = (0..programs)
+        .map(|it| checked(node, it))
+        .collect::<Result<Vec<_>>>()?;
+    let wait = |(number, before)| {
+        poll::until("a round", 2 * WITHIN, || {
+            Ok(Some(checked(node, number)?).filter(|it| *it >= before + 256 * mebibytes))
+        })
+    };
+    (0..).zip(before).map(wait).sum()
+}
+
+fn stop(node: &mut Node, number: u64) -> Result<()> {
+    node.guest.ask(&format!("containers stop p{number}"))?;
+    node.guest
+        .ask(&format!("containers remove p{number}"))
+        .map(drop)
+}
+
+fn expect_stored(node: &mut Node, is_right: fn(u64) -> bool) -> Result<()> {
+    poll::until("compressed pages", WITHIN, || {
+        Ok(is_right(
+            node.guest
+                .ask("compress")?
+                .number("compression", "pool_bytes")?,
+        )
+        .then_some(()))
+    })
+}
+
+/// The long form is 400 MiB in 256, for `RAYOS_SECONDS`.
+#[test]
+fn containers_that_want_more_than_the_machine_has_get_every_page_back() -> Result<()> {
+    let (machine, each, seconds) = if form::is_long() {
+        (256, 100, 60)
+    } else {
+        (96, 16, 0)
+    };
+    let seconds = std::env::var("RAYOS_SECONDS").map_or(Ok(seconds), |it| it.parse())?;
+    let mut node = boot(machine, 3)?;
+    ensure!(start(&mut node, 0, 4 * each, "0").is_err());
+    node.guest.ask("compress level fast")?;
+    node.guest.ask("compress overcommit 500")?;
+    (0..4).try_for_each(|number| start(&mut node, number, each, "0"))?;
+    let (begun, mut pages) = (Instant::now(), 0);
+    while pages == 0 || begun.elapsed() < Duration::from_secs(seconds) {
+        node.guest.ask("mem defrag")?;
+        pages = expect_round(&mut node, 4, each)?;
+    }
+    println!("{pages} pages checked in {:?}", begun.elapsed());
+    for command in ["compress", "compress stats", "mem"] {
+        println!("{}", node.guest.attempt(command)?.1);
+    }
+    ensure!(
+        node.guest
+            .ask("compress stats")?
+            .number("counters", "restored")?
+            > 256 * each
+    );
+    (0..4).try_for_each(|number| stop(&mut node, number))?;
+    expect_stored(&mut node, |bytes| bytes == 0)?;
+
+    // Pages that stop compressing end their program, and the node goes on.
+    start(&mut node, 0, 3 * each, "0 spoil")?;
+    let ending = node.ending("p0")?;
+    ensure!(ending.starts_with("out of memory"), "{ending}");
+    expect_stored(&mut node, |bytes| bytes == 0)?;
+    node.guest.ask("containers remove p0")?;
+    start(&mut node, 0, 1, "0")?;
+    expect_round(&mut node, 1, 1)?;
+    ensure!(node.guest.ask("mem")?.number("heap", "heap_refused")? == 0);
+    node.guest.is_well()
+}
+
+#[test]
+fn pages_come_from_the_node_of_their_core_until_it_is_full() -> Result<()> {
+    // Programs run on core 1, whose node has the lower 96 MiB; without NUMA, they would get the highest frames.
+    let mut node = boot_shaped(|shape| {
+        let numa = "-object memory-backend-ram,id=low,size=96M -object memory-backend-ram,id=high,size=160M \
+            -numa node,nodeid=0,cpus=1,memdev=low -numa node,nodeid=1,cpus=0,memdev=high";
+        shape
+            .memory_mib(256)
+            .cores(2)
+            .device(&numa.split(' ').collect::<Vec<_>>())
+    })?;
+    let unused_low = |node: &mut Node| -> Result<u64> {
+        let low = node.guest.ask("mem numa | where node=0")?;
+        let bytes =
+            |column| Ok::<_, anyhow::Error>(low.column("nodes", column)?[0].as_u64().unwrap_or(0));
+        ensure!((bytes("unused_bytes")?..=96 << 20).contains(&bytes("usable_bytes")?));
+        bytes("unused_bytes")
+    };
+    let before = unused_low(&mut node)?;
+    start(&mut node, 0, 8, "10")?;
+    expect_round(&mut node, 1, 8)?;
+    ensure!(unused_low(&mut node)? + (8 << 20) <= before);
+    ensure!(
+        node.guest
+            .ask("mem numa")?
+            .number("pages of workloads", "remote")?
+            == 0
+    );
+    start(&mut node, 1, before >> 20, "10")?;
+    expect_round(&mut node, 2, 1)?;
+    ensure!(
+        node.guest
+            .ask("mem numa")?
+            .number("pages of workloads", "remote")?
+            > 0
+    );
+    node.guest.is_well()
+}
+
+#[test]
+fn defrag_joins_free_frames_and_the_policies_find_cold_pages() -> Result<()> {
+    let mut node = boot(160, 2)?;
+    // One line starts both, so they grow side by side and their frames alternate.
+    let run =
+        |number| format!("containers run pages --name p{number} --memory 32M -- 28 {number} 0");
+    let (is_ok, said) = node.guest.attempt(&[0, 1].map(run).join("; "))?;
+    ensure!(is_ok, "{said}");
+    expect_round(&mut node, 2, 1)?;
+    stop(&mut node, 1)?;
+    let report = node.guest.ask("mem defrag")?;
+    println!(
+        "{:?}\n{:?}",
+        report.fields("before")?,
+        report.fields("after")?
+    );
+    ensure!(
+        10 * report.number("after", "scattered_bytes")?
+            <= 7 * report.number("before", "scattered_bytes")?
+    );
+    expect_round(&mut node, 1, 28)?;
+    stop(&mut node, 0)?;
+
+    start(&mut node, 0, 2, "10")?;
+    for (level, policy) in [("best", "time 1"), ("fast", "threshold 10")] {
+        expect_round(&mut node, 1, 2)?;
+        for command in [
+            "containers pause p0",
+            &format!("compress level {level}"),
+            &format!("compress policy {policy}"),
+        ] {
+            node.guest.ask(command)?;
+        }
+        expect_stored(&mut node, |bytes| bytes > 256 << 10)?;
+        node.guest.ask("compress policy demand")?;
+        node.guest.ask("containers resume p0")?;
+        expect_stored(&mut node, |bytes| bytes < 128 << 10)?;
+    }
+    expect_round(&mut node, 1, 2).map(drop)
+}

@@ -1,0 +1,37 @@
+//! The heap grows and shrinks.
+
+mod interop;
+
+use anyhow::{Result, ensure};
+use rayos_tests::lab::containers::WITHIN;
+use rayos_tests::lab::guest::Guest;
+use rayos_tests::poll;
+use xtask::qemu::{Boot, Shape};
+
+#[test]
+fn the_heap_grows_beyond_its_share_and_gives_the_memory_back() -> Result<()> {
+    for (machine, region) in [(64, 20), (256, 180)] {
+        let mut guest = Guest::boot_plain(&Shape::new(Boot::Pvh).cores(2).memory_mib(machine))?;
+        // New page tables stay.
+        let free = guest.ask("mem")?.number("memory", "free_bytes")? - (64 << 10);
+        // The second round uses the addresses of the first.
+        for _ in 0..2 {
+            guest.ask(&format!("mem bench {region}"))?;
+            poll::until("the memory", WITHIN, || {
+                Ok((guest.ask("mem")?.number("memory", "free_bytes")? >= free).then_some(()))
+            })?;
+        }
+        let memory = guest.ask("mem")?;
+        ensure!(
+            memory.number("heap", "heap_high_water_bytes")?
+                > memory.number("heap", "heap_share_bytes")?
+        );
+        ensure!(
+            guest
+                .attempt(&format!("mem bench {machine}"))?
+                .1
+                .contains("not enough free memory")
+        );
+    }
+    Ok(())
+}

@@ -1,0 +1,241 @@
+//! One node in front of nginx, Node and Python: stock clients get right answers over HTTP/1.1, HTTP/2, gRPC and WebSocket.
+
+use std::fs::{self, File};
+use std::net::{IpAddr, TcpStream};
+use std::time::Duration;
+
+use anyhow::ensure;
+use rayos_tests::browser::{self, Browser};
+use rayos_tests::lab::guest::Guest;
+use rayos_tests::lab::server::Server;
+use rayos_tests::lab::{GUEST, HOST, Lab};
+use rayos_tests::{form, poll};
+use xtask::qemu::devices::{Device, Role};
+
+const PROGRAMS: &str = "mesh";
+/// The one for which the system's packages are installed.
+const PYTHON: &str = "/usr/bin/python3";
+const WITHIN: Duration = Duration::from_secs(60);
+/// Larger than any window on the way.
+const FILE_BYTES: u32 = 600_000;
+const TOKEN: &str = "correct(horse)";
+const HTTP2: &str = "--http2-prior-knowledge";
+/// Their names, the ports of their servers, and their options.
+const SERVICES: [(&str, u16, &str); 7] = [
+    ("nginx", 9001, ""),
+    ("nginx2", 9002, "--protocol http2 --check / --expect HTTP/2"),
+    ("node", 9003, ""),
+    ("node2", 9004, "--protocol http2"),
+    ("python", 9005, ""),
+    ("grpc", 9006, "--protocol http2"),
+    ("socket", 9007, ""),
+];
+
+#[test]
+fn stock_clients_reach_stock_servers_in_every_protocol() -> anyhow::Result<()> {
+    let lab = Lab::new()?;
+    // When its socket is full, curl 7.88 may send a part of an HTTP/2 upload twice.
+    let send_buffers = "4096 4194304 4194304";
+    lab.within(|| Ok(fs::write("/proc/sys/net/ipv4/tcp_wmem", send_buffers)?))?;
+    let _servers = start_servers(&lab)?;
+    let mut guest = start_node(&lab)?;
+    for version in ["--http1.1", HTTP2] {
+        check_answers(&lab, version)?;
+    }
+    lab.run(
+        PYTHON,
+        &[&format!("{PROGRAMS}/client.py"), &format!("{GUEST}:8000")],
+    )?;
+    for service in ["nginx", "nginx2"] {
+        check_load(&lab, service)?;
+    }
+    super::tls::check(&lab, &mut guest)?;
+    let report = guest.ask("mesh http2")?;
+    for counter in [
+        "malformed_messages",
+        "protocol_errors",
+        "reset_floods",
+        "control_floods",
+        "out_of_memory",
+    ] {
+        ensure!(report.number("http2", counter)? == 0, "{counter} is not 0");
+    }
+    check_conformance(&lab)?;
+    // Its checks would keep a connection open.
+    guest.ask("mesh set nginx2")?;
+    check_browser(&lab)?;
+    poll::until("all memory of HTTP/2 to be free", WITHIN, || {
+        let unused = ("HTTP2_MEMORY_BYTES_MAX".to_string(), 0);
+        Ok(guest.usage()?.contains(&unused).then_some(()))
+    })?;
+    guest.is_well()
+}
+
+fn start_servers(lab: &Lab) -> anyhow::Result<[Server; 3]> {
+    let files = lab.scratch().path().display().to_string();
+    fs::write(format!("{files}/large"), large_text())?;
+    let configuration = format!("{files}/nginx.conf");
+    fs::copy(format!("{PROGRAMS}/nginx.conf"), &configuration)?;
+    Ok([
+        Server::start(lab, "nginx", "nginx", ["-p", &files, "-c", &configuration])?,
+        Server::start(lab, "node", "node", [format!("{PROGRAMS}/server.mjs")])?,
+        Server::start(
+            lab,
+            "python",
+            PYTHON,
+            [format!("{PROGRAMS}/server.py"), files],
+        )?,
+    ])
+}
+
+/// No two of its lines are the same.
+fn large_text() -> String {
+    (0..FILE_BYTES / 8)
+        .map(|line| format!("{line:07}\n"))
+        .collect()
+}
+
+fn start_node(lab: &Lab) -> anyhow::Result<Guest> {
+    let image = lab.scratch().path().join("disk.img");
+    File::create(&image)?.set_len(64 << 20)?;
+    let disk = Device::new("disk0", Role::Disk(image));
+    let shape = lab.shape().setting(&format!("token={TOKEN}"));
+    let mut guest = Guest::boot(&shape.memory_mib(256).virtio(disk))?;
+    guest.expect_reachable(lab, IpAddr::V4(GUEST))?;
+    guest.lay_out()?;
+    for (name, port, options) in SERVICES {
+        poll::until(&format!("the server of {name}"), WITHIN, || {
+            lab.within(|| Ok(TcpStream::connect((HOST, port)).ok()))
+        })?;
+        guest.ask(&format!("mesh set {name} {options}"))?;
+        guest.ask(&format!("mesh register {name} {HOST}:{port}"))?;
+    }
+    for (service, path) in [("grpc", "/Echo"), ("socket", "/socket"), ("node", "/")] {
+        guest.ask(&format!(
+            "mesh route {service} --host {GUEST} --path {path} --to {service}"
+        ))?;
+    }
+    Ok(guest)
+}
+
+fn check_answers(lab: &Lab, version: &str) -> anyhow::Result<()> {
+    let curl = |service: &str, path: &str, options: &[&str]| {
+        let (host, url) = (
+            format!("Host: {service}"),
+            format!("http://{GUEST}:8000{path}"),
+        );
+        let usual = ["-sS", "--noproxy", "*", version, "-H", &host, &url];
+        lab.run("curl", &[&usual, options].concat())
+    };
+    for (service, expected) in [
+        ("nginx", "nginx HTTP/1.1"),
+        ("nginx2", "nginx HTTP/2.0"),
+        ("node", "node HTTP/1.1"),
+        ("node2", "node HTTP/2.0"),
+    ] {
+        assert_eq!(curl(service, "/", &[])?, expected, "{version}");
+    }
+    let large = large_text();
+    for service in ["nginx", "nginx2", "python"] {
+        ensure!(
+            curl(service, "/large", &[])? == large,
+            "{service} {version}"
+        );
+        let head = curl(service, "/large", &["--head"])?.to_lowercase();
+        ensure!(
+            head.contains(&format!("content-length: {FILE_BYTES}")),
+            "{head}"
+        );
+    }
+    let upload = format!("@{}/large", lab.scratch().path().display());
+    let heads = format!("{}/heads", lab.scratch().path().display());
+    for service in ["node", "node2"] {
+        for header in ["Expect: 100-continue", "Transfer-Encoding: chunked"] {
+            let options = ["--data-binary", &upload, "-H", header, "-D", &heads];
+            ensure!(
+                curl(service, "/echo", &options)? == large,
+                "{service} {version} {header}"
+            );
+            let heads = fs::read_to_string(&heads)?;
+            ensure!(heads.contains("x-echo: complete"), "no trailer in {heads}");
+        }
+        let half = curl(service, "/broken", &["--fail"]);
+        ensure!(
+            half.is_err(),
+            "half an answer of {service} looks whole: {version}"
+        );
+    }
+    ensure!(curl("nobody", "/", &[])?.starts_with("no route"));
+    Ok(())
+}
+
+fn check_load(lab: &Lab, service: &str) -> anyhow::Result<()> {
+    let scale = if form::is_long() { 20 } else { 1 };
+    let (host, url) = (format!("Host: {service}"), format!("http://{GUEST}:8000/"));
+    let seconds = format!("-d{scale}");
+    let said = lab.run(
+        "wrk",
+        &[
+            "-t1",
+            "-c16",
+            &seconds,
+            "--timeout",
+            "120",
+            "-H",
+            &host,
+            &url,
+        ],
+    )?;
+    println!("wrk to {service}: {said}");
+    ensure!(!said.contains("Non-2xx") && !said.contains("Socket errors"));
+    let authority = format!("-H:authority: {service}");
+    // The large files compete for a connection window of 64 KiB.
+    for (path, count, shape) in [("", 2000, ["-c4", "-m16"]), ("large", 16, ["-W16", "-m16"])] {
+        let count = (count * scale).to_string();
+        let url = format!("{url}{path}");
+        let said = lab.run(
+            "h2load",
+            &["-n", &count, shape[0], shape[1], &authority, &url],
+        )?;
+        println!("h2load to {service}: {said}");
+        ensure!(said.contains(&format!(" {count} succeeded, 0 failed")));
+    }
+    Ok(())
+}
+
+/// WebSocket through the mesh, and to the node's own terminal.
+fn check_browser(lab: &Lab) -> anyhow::Result<()> {
+    // npm has no network in the lab.
+    browser::install()?;
+    lab.within(|| {
+        let mut browser = Browser::open_at(&format!("http://{GUEST}"))?;
+        assert_eq!(
+            browser.ask(&format!("echo http://{GUEST}:8000/"))?,
+            "node HTTP/1.1"
+        );
+        assert_eq!(browser.ask(&format!("terminal {TOKEN}"))?, "2");
+        Ok(())
+    })
+}
+
+fn check_conformance(lab: &Lab) -> anyhow::Result<()> {
+    let Ok(h2spec) = std::env::var("RAYOS_H2SPEC") else {
+        form::say_skipped("h2spec; set RAYOS_H2SPEC to the path of that program");
+        return Ok(());
+    };
+    let said = lab.tool(
+        &h2spec,
+        &["-h", &GUEST.to_string(), "-p", "8000", "--strict"],
+    )?;
+    println!("{}", said.stdout);
+    // The port also serves HTTP/1.1, so what does not start like the preface gets 400 before the connection closes.
+    let is_known = said
+        .stdout
+        .contains("× 2: Sends invalid connection preface");
+    ensure!(
+        is_known && said.stdout.contains(" 0 skipped, 1 failed"),
+        "h2spec fails: {}",
+        said.stderr
+    );
+    Ok(())
+}

@@ -1,0 +1,4 @@
+//! The mesh between other clients and servers.
+
+mod clients;
+mod tls;

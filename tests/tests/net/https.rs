@@ -1,0 +1,34 @@
+//! TLS, HTTP/2 and HTTP/3 on the real kernel, with curl and the node itself as clients.
+
+use std::fs::{self, File};
+use std::net::IpAddr;
+
+use anyhow::ensure;
+use rayos_tests::lab::guest::Guest;
+use rayos_tests::lab::{GUEST, Lab, shell};
+use xtask::qemu::devices::{Device, Role};
+
+#[test]
+fn the_page_is_served_over_tls_http2_and_http3() -> anyhow::Result<()> {
+    let lab = Lab::new()?;
+    let image = lab.scratch().path().join("disk.img");
+    File::create(&image)?.set_len(64 << 20)?;
+    let mut guest = Guest::boot(&lab.shape().virtio(Device::new("disk0", Role::Disk(image))))?;
+    guest.expect_reachable(&lab, IpAddr::V4(GUEST))?;
+    guest.lay_out()?;
+    guest.ask("mesh register localhost 127.0.0.1:80")?;
+    let root = guest.ask("tls authority")?.lines("")?.join("\n");
+    fs::write(lab.scratch().path().join("ca.pem"), root)?;
+
+    let curl = format!("curl -fsS --cacert ca.pem --connect-to ::{GUEST} -w '%{{http_version}}'");
+    let page = shell(&lab, &format!("{curl} https://localhost/"))?;
+    let page = page.strip_suffix("1.1").unwrap_or_default();
+    ensure!(page.ends_with("</html>\n"), "{page}");
+    let proxied = shell(&lab, &format!("{curl} https://localhost:8443/"))?;
+    ensure!(proxied == format!("{page}2"), "{proxied}");
+    guest.ask(&format!("net fetch h3://{GUEST}/ -o page"))?;
+    fs::write(lab.scratch().path().join("page"), page)?;
+    let sum = shell(&lab, "sha256sum page")?;
+    ensure!(guest.attempt("sum page")?.1.contains(&sum[..64]));
+    guest.is_well()
+}

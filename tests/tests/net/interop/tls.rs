@@ -1,0 +1,210 @@
+//! TLS of a node with 64 MiB against OpenSSL, curl and Python, as a server and as a client.
+
+use std::fs::{self, File};
+use std::net::IpAddr;
+use std::time::Duration;
+
+use anyhow::ensure;
+use rayos_tests::lab::guest::Guest;
+use rayos_tests::lab::server::Server;
+use rayos_tests::lab::{GUEST, HOST, Lab, shell};
+use rayos_tests::{form, poll};
+use xtask::deadline::Deadline;
+use xtask::process;
+use xtask::qemu::devices::{Device, Role};
+
+const TOKEN: &str = "correct-horse-battery";
+const WITHIN: Duration = Duration::from_secs(60);
+const SCAN_WITHIN: Duration = Duration::from_secs(600);
+/// Names, how OpenSSL makes such a key (in SEC 1, PKCS #8 and PKCS #1), and the port of a server that has it.
+const KEYS: [(&str, &str, u16); 4] = [
+    ("p256", "ecparam -genkey -name prime256v1", 9010),
+    ("p384", "genpkey -algorithm ec -pkeyopt group:P-384", 9011),
+    ("ed25519", "genpkey -algorithm ed25519", 9012),
+    ("rsa", "genrsa -traditional", 9013),
+];
+
+#[test]
+fn other_implementations_and_hostile_clients_get_the_right_answers() -> anyhow::Result<()> {
+    let lab = Lab::new()?;
+    make_files(&lab)?;
+    let files = lab.scratch().path().display().to_string();
+    let mut server = Server::start(&lab, "python", "python3", ["tls/server.py".into(), files])?;
+    let image = lab.scratch().path().join("disk.img");
+    File::create(&image)?.set_len(64 << 20)?;
+    let shape = lab
+        .shape()
+        .memory_mib(64)
+        .setting(&format!("token={TOKEN}"));
+    let mut guest = Guest::boot(&shape.virtio(Device::new("disk0", Role::Disk(image))))?;
+    guest.expect_reachable(&lab, IpAddr::V4(GUEST))?;
+    guest.lay_out()?;
+    server.expect("listening", WITHIN)?;
+    let root = guest.ask("tls authority")?.lines("")?.join("\n");
+    fs::write(lab.scratch().path().join("ca.pem"), root)?;
+    check_algorithms(&lab)?;
+    // So small a node speaks HTTP/3, too.
+    let client = format!(
+        "gtlsclient --handshake-timeout=60s --exit-on-all-streams-close {GUEST} 443 https://rayos/"
+    );
+    shell(&lab, &format!("{client} 2>&1 | grep -F '[:status: 200]'"))?;
+    refused(
+        &mut guest,
+        &format!("net fetch https://{HOST}:9010/"),
+        "unknown authority",
+    )?;
+    check_certificates(&lab, &mut guest)?;
+    check_proxies(&lab, &mut guest)?;
+    shell(
+        &lab,
+        &format!("python3 $tests/tls/client.py {GUEST} ca.pem {TOKEN}"),
+    )?;
+    scan(&lab)?;
+    let report = guest.ask("tls")?;
+    println!("{:?}", report.fields("tls")?);
+    for counter in ["resumed", "failed", "broken", "evicted"] {
+        ensure!(report.number("tls", counter)? > 0, "{counter} is 0");
+    }
+    poll::until("all memory of TLS to be free", WITHIN, || {
+        let unused = ("TLS_BYTES_MAX".to_string(), 0);
+        Ok(guest.usage()?.contains(&unused).then_some(()))
+    })?;
+    guest.is_well()
+}
+
+fn refused(guest: &mut Guest, line: &str, reason: &str) -> anyhow::Result<()> {
+    let (is_ok, said) = guest.attempt(line)?;
+    ensure!(!is_ok && said.contains(reason), "{line}: {said}");
+    Ok(())
+}
+
+/// A root with RSA, an intermediate with P-384, and a certificate for each kind of key.
+fn make_files(lab: &Lab) -> anyhow::Result<()> {
+    let issue = |options: &str| shell(lab, &format!("openssl req -x509 -noenc {options}"));
+    issue("-subj /CN=root -newkey rsa:2048 -keyout root.key -out roots.pem")?;
+    issue(
+        "-subj /CN=middle -newkey ec -pkeyopt group:P-384 -keyout middle.key -out middle.crt -CA roots.pem -CAkey root.key",
+    )?;
+    for (name, generate, _) in KEYS {
+        shell(lab, &format!("openssl {generate} -out {name}.key"))?;
+        issue(&format!(
+            "-subj /CN={name} -key {name}.key -CA middle.crt -CAkey middle.key -addext basicConstraints=CA:FALSE \
+             -addext 'subjectAltName=DNS:{name}.test,DNS:*.{name}.test,IP:{HOST}' | cat - middle.crt >{name}.crt"
+        ))?;
+    }
+    shell(lab, "seq 200000 >large").map(drop)
+}
+
+fn handshake(lab: &Lab, options: &str) -> anyhow::Result<String> {
+    let client =
+        format!("openssl s_client -brief -ign_eof -verify_return_error -connect {GUEST}:443");
+    let said = shell(
+        lab,
+        &format!("printf 'HEAD / HTTP/1.0\\r\\n\\r\\n' | {client} {options}"),
+    )?;
+    ensure!(said.contains(" 200 OK"), "{options}: {said}");
+    Ok(said)
+}
+
+fn check_algorithms(lab: &Lab) -> anyhow::Result<()> {
+    for options in [
+        "-ciphersuites TLS_CHACHA20_POLY1305_SHA256 -groups X25519",
+        "-ciphersuites TLS_AES_128_GCM_SHA256 -groups P-256",
+        // The node asks for another key share.
+        "-ciphersuites TLS_AES_256_GCM_SHA384 -groups P-521:X25519",
+        "-servername web.mesh -verify_hostname web.mesh -alpn http/1.1",
+    ] {
+        handshake(lab, &format!("-CAfile ca.pem -x509_strict {options}"))?;
+    }
+    for (options, alert) in [
+        ("-tls1_2", "alert protocol version"),
+        ("-groups P-521", "alert handshake failure"),
+        ("-alpn imap", "alert number 120"),
+    ] {
+        let said = format!("{:?}", handshake(lab, options));
+        ensure!(said.contains(alert), "{options}: {said}");
+    }
+    Ok(())
+}
+
+fn check_certificates(lab: &Lab, guest: &mut Guest) -> anyhow::Result<()> {
+    let files = KEYS
+        .iter()
+        .flat_map(|(name, ..)| [format!("{name}.crt"), format!("{name}.key")]);
+    for file in files.chain(["roots.pem".into()]) {
+        guest.ask(&format!(
+            "net fetch http://{HOST}:9000/{file} -o tls/{file}"
+        ))?;
+    }
+    guest.ask("tls reload")?;
+    // The certificate that was loaded stays in use.
+    guest.ask("cp tls/p256.key tls/rsa.key")?;
+    refused(guest, "tls reload", "tls/rsa.crt: the key does not match")?;
+    for (name, _, port) in KEYS {
+        for host in [format!("{name}.test"), format!("WWW.{name}.test")] {
+            handshake(
+                lab,
+                &format!("-CAfile roots.pem -servername {host} -verify_hostname {host}"),
+            )?;
+        }
+        guest.ask(&format!(
+            "net fetch https://{HOST}:{port}/rsa.key -o tls/rsa.key"
+        ))?;
+    }
+    guest.ask(&format!("net fetch https://{HOST}:9010/large -o large"))?;
+    let sum = shell(lab, "sha256sum large")?;
+    ensure!(guest.attempt("sum large")?.1.contains(&sum[..64]));
+    refused(
+        guest,
+        &format!("net fetch https://{HOST}:9002/"),
+        "does not support TLS 1.3",
+    )?;
+    refused(
+        guest,
+        &format!("net fetch https://{HOST}:9010/downgrade"),
+        "from https to http",
+    )
+}
+
+fn check_proxies(lab: &Lab, guest: &mut Guest) -> anyhow::Result<()> {
+    for (name, options, port) in [
+        ("terminate", "7440 --listen tls", 9000),
+        ("originate", "7441 --tls ed25519.test --check /", 9012),
+        ("wrong", "7442 --tls other.test --check none", 9012),
+        (
+            "echo",
+            "7443 --listen tls --tls p256.test --check none",
+            9001,
+        ),
+    ] {
+        guest.ask(&format!("lb create {name} {options}"))?;
+        guest.ask(&format!("lb add {name} {HOST}:{port}"))?;
+    }
+    guest.ask("mesh set web --tls rsa.test")?;
+    guest.ask(&format!("mesh register web {HOST}:9013"))?;
+    let curl = format!("curl -sS --cacert ca.pem --resolve web.mesh:8443:{GUEST} -o got");
+    let get = |server: &str| shell(lab, &format!("{curl} {server}/large; cmp got large"));
+    get(&format!("https://{GUEST}:7440"))?;
+    get(&format!("http://{GUEST}:7441"))?;
+    get("https://web.mesh:8443")?;
+    ensure!(get(&format!("http://{GUEST}:7442")).is_err());
+    let (_, status) = guest.attempt("tls")?;
+    ensure!(status.contains("not valid for this name"), "{status}");
+    Ok(())
+}
+
+fn scan(lab: &Lab) -> anyhow::Result<()> {
+    let Ok(testssl) = std::env::var("RAYOS_TESTSSL") else {
+        form::say_skipped("testssl.sh; set RAYOS_TESTSSL to the path of that program");
+        return Ok(());
+    };
+    let mut command = lab.namespace().command(&testssl)?;
+    let options =
+        "-p -s -f -U --quiet --color 0 --warnings off --nodns none --openssl /usr/bin/openssl";
+    command.args(options.split(' ')).arg(GUEST.to_string());
+    let said = process::ask(&mut command, Deadline::after(SCAN_WITHIN))?.stdout;
+    println!("{said}");
+    ensure!(said.contains("offered (OK): final") && said.contains(" Done "));
+    ensure!(!said.contains("NOT ok") && !said.contains("VULNERABLE"));
+    Ok(())
+}

@@ -1,0 +1,100 @@
+//! The host stops QEMU for longer than the kernel's timeouts, and none of them fires.
+
+use std::process::Command;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use rayos_tests::panic_report::PanicReport;
+use rayos_tests::poll;
+use rayos_tests::report::Report;
+use xtask::cluster::{Cluster, Plan};
+use xtask::qemu::{Boot, Shape, TpmInterface};
+use xtask::session::Session;
+use xtask::workspace::Scratch;
+
+/// Longer than the timeouts of a short TPM command and of cluster peers.
+const PAUSE: Duration = Duration::from_secs(5);
+/// Lets the kernel get to where it is to be paused. If it is slower, the test proves less.
+const HEAD_START: Duration = Duration::from_millis(200);
+const WITHIN: Duration = Duration::from_secs(90);
+
+fn signal(name: &str, pids: &[u32]) {
+    let mut kill = Command::new("sh");
+    kill.args(["-c", r#"kill -s "$0" "$@""#, name]);
+    kill.args(pids.iter().map(u32::to_string));
+    assert!(kill.status().unwrap().success());
+}
+
+fn pause(pids: &[u32]) {
+    signal("STOP", pids);
+    poll::hold(PAUSE);
+    signal("CONT", pids);
+}
+
+#[test]
+fn the_watchdog_does_not_count_a_pause_and_finds_a_hang_on_the_only_core() {
+    let shape = Shape::new(Boot::Pvh).cores(1).setting("debug=1");
+    let mut session = Session::boot(&shape).unwrap();
+    let qemu = session.machine().unwrap().pid();
+    let start = Instant::now();
+    assert!(session.run("debug hang").unwrap().ok);
+    poll::hold(HEAD_START);
+    pause(&[qemu]);
+    let report = PanicReport::wait(&mut session, WITHIN).unwrap();
+    crate::boot::failure::names_the_hang(&report).unwrap();
+    // The pause falls into one of the watchdog's 20 intervals.
+    let ran = start.elapsed() - PAUSE;
+    assert!(ran >= Duration::from_secs(18), "a hang after {ran:?}");
+}
+
+#[test]
+fn a_tpm_command_survives_a_pause() {
+    let state = Scratch::new().unwrap();
+    let shape = Shape::new(Boot::Pvh).tpm(TpmInterface::Crb, state.path());
+    let mut session = Session::boot(&shape.cores(1)).unwrap();
+    session.run("tpm verify").unwrap();
+    let machine = session.machine().unwrap();
+    let (qemu, tpm) = (machine.pid(), machine.tpm().unwrap().pid());
+    // The TPM is stopped for a little longer at both ends, so the command spans the pause.
+    signal("STOP", &[tpm]);
+    let answer = thread::scope(|scope| {
+        scope.spawn(|| {
+            poll::hold(HEAD_START);
+            pause(&[qemu]);
+            poll::hold(HEAD_START);
+            signal("CONT", &[tpm]);
+        });
+        session.run("tpm verify").unwrap()
+    });
+    assert!(answer.ok, "{}", answer.output);
+    let status = Report::ask(&mut session, "tpm status | json").unwrap();
+    assert_eq!(status.fields("tpm").unwrap()["state"], "attested");
+}
+
+/// The term, if all nodes are in the same one and have applied an entry of its leader.
+fn common_term(cluster: &mut Cluster) -> anyhow::Result<Option<u64>> {
+    let mut terms = Vec::new();
+    for node in cluster.numbers() {
+        let status = Report::parse(&cluster.run(node, "raft status | json")?.output)?;
+        let number = |key| status.number("raft", key).ok().filter(|it| *it > 0);
+        terms.push(number("leader").and(number("executed")).and(number("term")));
+    }
+    Ok(terms[0].filter(|_| terms.iter().all(|it| *it == terms[0])))
+}
+
+#[test]
+fn a_cluster_that_is_paused_as_a_whole_keeps_its_term() {
+    let mut plan = Plan::new(3);
+    plan.machine = plan.machine.setting("founders=3");
+    // The election timeout becomes 1.8 s, so the host may resume one node later than the others.
+    plan.weather.delay = Duration::from_millis(150);
+    let mut cluster = Cluster::boot(&plan).unwrap();
+    let term = poll::until("a leader", WITHIN, || common_term(&mut cluster)).unwrap();
+    let pid = |node| cluster.session(node).unwrap().machine().unwrap().pid();
+    pause(&[1, 2, 3].map(pid));
+    for node in cluster.numbers() {
+        let answer = cluster.run(node, "kv set a 1").unwrap();
+        assert!(answer.ok, "{}", answer.output);
+    }
+    assert_eq!(common_term(&mut cluster).unwrap(), Some(term));
+}

@@ -1,0 +1,4 @@
+//! Attestation, checked with tpm2-tools.
+
+mod attest;
+mod verifier;

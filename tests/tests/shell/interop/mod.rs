@@ -1,0 +1,3 @@
+//! Consoles that need a boot image.
+
+mod screen;

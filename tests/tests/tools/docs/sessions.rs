@@ -1,0 +1,135 @@
+//! Repeats the `console` blocks of the documentation in QEMU.
+
+use std::time::Duration;
+
+use anyhow::{Context, bail, ensure};
+use clap::{Args, FromArgMatches};
+use rayos_sim::scenario::is_match;
+use rayos_tests::book::Block;
+use rayos_tests::{shown, xtask_binary};
+use xtask::session::{Failure, Session};
+use xtask::shape_options::ShapeOptions;
+
+use super::{COMMAND_WITHIN, assert_all_true, blocks};
+
+const PANIC_WITHIN: Duration = Duration::from_secs(60);
+const PROMPT: &str = "rayos> ";
+const RUN: &str = "$ cargo xtask run";
+
+/// A command of a session with what the page shows as its answer.
+struct Exchange {
+    line: String,
+    shown: Vec<String>,
+}
+
+#[test]
+fn sessions_of_the_book_can_be_repeated() {
+    let mut problems = Vec::new();
+    for block in blocks("console") {
+        if let Err(error) = repeat(&block) {
+            problems.push(format!("{}: {error:#}", block.place));
+        }
+    }
+    assert_all_true(problems);
+}
+
+fn repeat(block: &Block) -> anyhow::Result<()> {
+    let mut greeting = Vec::new();
+    let mut exchanges: Vec<Exchange> = Vec::new();
+    let mut options = None;
+    for line in &block.lines {
+        if let Some(typed) = line.strip_prefix(PROMPT) {
+            let (line, shown) = (typed.to_string(), Vec::new());
+            exchanges.push(Exchange { line, shown });
+        } else if let Some(exchange) = exchanges.last_mut() {
+            exchange.shown.push(line.clone());
+        } else if let Some(rest) = line.strip_prefix(RUN) {
+            options = Some(rest.trim());
+        } else {
+            greeting.push(line.clone());
+        }
+    }
+    if !greeting.is_empty() {
+        check_greeting(options.context("a greeting follows a command")?, &greeting)?;
+    }
+    let shape = parse_options(options.unwrap_or(""))?.equipped_shape()?;
+    let mut session = Session::boot(&shape)?;
+    for exchange in &exchanges {
+        let real = answer(&mut session, exchange)?;
+        let real: Vec<&str> = real.trim_end().lines().collect();
+        let mut shown = exchange.shown.clone();
+        while shown.last().is_some_and(String::is_empty) {
+            shown.pop();
+        }
+        ensure!(
+            is_match(&shown::patterns(&shown), &real),
+            "{}{}\nshown:\n{}\nreal:\n{}",
+            PROMPT,
+            exchange.line,
+            shown.join("\n"),
+            real.join("\n")
+        );
+    }
+    Ok(())
+}
+
+/// The kernel's answer, and the report of the panic when the page shows one.
+fn answer(session: &mut Session, exchange: &Exchange) -> anyhow::Result<String> {
+    // A page shows a person's session; this is a program's.
+    let mut text = session
+        .run(&exchange.line)?
+        .output
+        .replace("framed", "interactive");
+    let shows_panic = exchange
+        .shown
+        .iter()
+        .any(|line| line.starts_with("panic: "));
+    if shows_panic {
+        match session.wait_until_ready(PANIC_WITHIN) {
+            Err(Failure::Panicked { report, .. }) => text.push_str(&report.replace('\r', "")),
+            Err(failure) => bail!(failure),
+            Ok(()) => bail!("the kernel does not panic"),
+        }
+    }
+    Ok(text)
+}
+
+/// What an interactive shell says before its first prompt.
+fn check_greeting(options: &str, greeting: &[String]) -> anyhow::Result<()> {
+    let words = words(options);
+    let arguments: Vec<&str> = ["run"]
+        .into_iter()
+        .chain(words.iter().map(String::as_str))
+        .collect();
+    let said = xtask_binary::call(&arguments, "", COMMAND_WITHIN)?;
+    let before_prompt = said.stdout.split(PROMPT).next().unwrap_or_default();
+    let real: Vec<&str> = before_prompt
+        .lines()
+        .map(|line| line.trim_end_matches('\r'))
+        .collect();
+    ensure!(
+        is_match(&shown::patterns(greeting), &real),
+        "before the prompt stands\n{}",
+        real.join("\n")
+    );
+    Ok(())
+}
+
+fn parse_options(options: &str) -> anyhow::Result<ShapeOptions> {
+    let command = ShapeOptions::augment_args(clap::Command::new("run"));
+    let words = ["run".to_string()].into_iter().chain(words(options));
+    let matches = command.try_get_matches_from(words)?;
+    Ok(ShapeOptions::from_arg_matches(&matches)?)
+}
+
+/// Words apart by blanks, except between single quotes.
+fn words(text: &str) -> Vec<String> {
+    let mut words = Vec::new();
+    for (index, part) in text.split('\'').enumerate() {
+        match index % 2 {
+            0 => words.extend(part.split_whitespace().map(String::from)),
+            _ => words.push(part.to_string()),
+        }
+    }
+    words
+}

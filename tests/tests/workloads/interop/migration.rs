@@ -1,0 +1,282 @@
+//! Live migration and exclusive containers on three real nodes, in both engines.
+
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::{TcpListener, TcpStream};
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+use std::{fs, thread};
+
+use anyhow::{Context, anyhow, ensure};
+use rayos_tests::form;
+use xtask::demo::Demo;
+use xtask::workspace::Scratch;
+use xtask::{compile, examples, migratable};
+
+const ENGINES: [&str; 2] = ["interpreted", "compiled"];
+
+/// A cluster that has the prepared program under the names of `ENGINES`.
+fn boot_with(program: &Path) -> anyhow::Result<Demo> {
+    let module = program.with_extension("wasm");
+    migratable::prepare(program, &module)?;
+    let compiled = compile::program(&module, &module.with_extension("native"))?;
+    let mut demo = Demo::boot(&compiled.setting)?;
+    for (image, file) in ENGINES.iter().zip([module, compiled.path]) {
+        demo.pull(image, fs::read(file)?)?;
+    }
+    Ok(demo)
+}
+
+/// Waits until exactly so many containers are there and ready, none on the node `but`. Gives the first one's node.
+fn settle(demo: &mut Demo, count: usize, but: u8) -> anyhow::Result<u8> {
+    let mut node = None;
+    demo.until("the containers are ready", |demo| {
+        let rows = demo.rows("schedule containers")?;
+        node = rows.first().and_then(|it| it["node"].as_u64());
+        Ok(rows.len() == count
+            && rows
+                .iter()
+                .all(|it| it["state"] == "ready" && it["node"] != but))
+    })?;
+    Ok(node.unwrap_or(0) as u8)
+}
+
+/// The beats of `programs/witness.wat` in the order in which they were answered: the connection, and the count.
+#[derive(Clone, Default)]
+struct History(Arc<Mutex<Vec<(usize, u32)>>>);
+
+impl History {
+    fn record(self, listener: TcpListener) {
+        for (connection, mut stream) in listener.incoming().flatten().enumerate() {
+            let (beats, mut count) = (self.0.clone(), [0; 4]);
+            thread::spawn(move || -> std::io::Result<()> {
+                loop {
+                    stream.read_exact(&mut count)?;
+                    beats
+                        .lock()
+                        .unwrap()
+                        .push((connection, u32::from_le_bytes(count)));
+                    stream.write_all(b".")?;
+                }
+            });
+        }
+    }
+
+    /// Waits for the next ten beats.
+    fn follow(&self, demo: &mut Demo) -> anyhow::Result<()> {
+        let length = || self.0.lock().unwrap().len();
+        let wanted = length() + 10;
+        demo.until("the witness beats", |_| Ok(length() >= wanted))
+            .map(drop)
+    }
+
+    /// How often the program has begun to count anew.
+    fn starts(&self) -> usize {
+        self.0.lock().unwrap().iter().filter(|it| it.1 == 1).count()
+    }
+
+    /// One beat may be on its way when a newer instance begins. A second one answers what the host has said after that.
+    fn shows_two_at_once(&self) -> bool {
+        let (mut newest, mut late) = (0, std::collections::BTreeSet::new());
+        self.0.lock().unwrap().iter().any(|&(connection, _)| {
+            newest = connection.max(newest);
+            connection < newest && !late.insert(connection)
+        })
+    }
+}
+
+#[test]
+fn an_exclusive_container_never_runs_twice_when_it_migrates_or_its_node_fails() -> anyhow::Result<()>
+{
+    let (scratch, history) = (Scratch::new()?, History::default());
+    let listener = TcpListener::bind("127.0.0.1:0")?;
+    let (port, recorder) = (listener.local_addr()?.port().to_string(), history.clone());
+    thread::spawn(move || recorder.record(listener));
+    let source = scratch.path().join("witness.wat");
+    fs::write(
+        &source,
+        include_str!("../../../programs/witness.wat").replace("PORT", &port),
+    )?;
+    let demo = &mut boot_with(&source)?;
+    let run = |engine| format!("schedule run {engine} --name one --connect 10.0.2.2:{port}");
+    for engine in ENGINES {
+        // Without a lease to lose, a busy host cannot be the cause of a new start.
+        demo.ask(&run(engine))?;
+        let node = settle(demo, 1, 0)?;
+        history.follow(demo)?;
+        let starts = history.starts();
+        print!(
+            "{engine}: {}",
+            demo.ask(&format!("schedule migrate one {}", node % 3 + 1))?
+        );
+        history.follow(demo)?;
+        ensure!(
+            history.starts() == starts,
+            "{engine}: it has lost its count"
+        );
+        demo.ask("schedule remove one")?;
+        settle(demo, 0, 0)?;
+    }
+    demo.ask(&format!("{} --exclusive", run("compiled")))?;
+    for is_crash in form::cases(vec![false, true], || [false, true].repeat(3)) {
+        fail_its_node(demo, is_crash)?;
+        history.follow(demo)?;
+    }
+    ensure!(!history.shows_two_at_once(), "{:?}", history.0);
+    demo.ask("schedule scale one 2")?;
+    demo.until("the history shows two when there are two", |_| {
+        Ok(history.shows_two_at_once())
+    })?;
+    Ok(())
+}
+
+/// Kills the container's node or cuts it off, waits for the replacement, and brings the node back.
+fn fail_its_node(demo: &mut Demo, is_crash: bool) -> anyhow::Result<()> {
+    let node = settle(demo, 1, 0)?;
+    demo.until("all nodes have the image", |demo| {
+        Ok(!demo.ask("schedule why one | json")?.contains("false"))
+    })?;
+    let (began, others) = (Instant::now(), [node % 3 + 1, (node + 1) % 3 + 1]);
+    demo.at = others[0];
+    if is_crash {
+        demo.cluster.crash(node)?;
+    }
+    for other in others {
+        demo.cluster.cut(node, other)?;
+        demo.cluster.cut(other, node)?;
+    }
+    settle(demo, 1, node)?;
+    let how = if is_crash { "killed" } else { "cut off" };
+    println!(
+        "node {node} was {how}; the replacement was ready after {:.1?}",
+        began.elapsed()
+    );
+    demo.cluster.switch().heal();
+    if is_crash {
+        demo.cluster.start(&[node])?;
+    }
+    demo.until("the node is back", |demo| {
+        Ok(demo
+            .rows("schedule nodes")?
+            .iter()
+            .all(|it| it["state"] == "ready"))
+    })?;
+    Ok(())
+}
+
+/// Asks `examples/counter.c` until told to stop, and gives the longest wait. Its two counts stay the same only while
+/// the connection between the mesh and the container does.
+fn visit(stream: &TcpStream, count: &mut u32, is_over: &AtomicBool) -> anyhow::Result<Duration> {
+    let (mut lines, mut longest) = (BufReader::new(stream).lines(), Duration::ZERO);
+    loop {
+        let began = Instant::now();
+        (&*stream).write_all(b"GET / HTTP/1.1\r\nHost: one\r\n\r\n")?;
+        while !lines
+            .next()
+            .context("the connection has ended")??
+            .is_empty()
+        {}
+        let page = lines.next().context("the page is missing")??;
+        (longest, *count) = (longest.max(began.elapsed()), *count + 1);
+        ensure!(
+            page == format!("visits {count:10} {count:10}"),
+            "request {count}: {page}"
+        );
+        if is_over.load(Relaxed) {
+            return Ok(longest);
+        }
+    }
+}
+
+#[test]
+fn a_web_server_pauses_for_at_most_100_ms_and_keeps_its_connection() -> anyhow::Result<()> {
+    if !form::is_long() {
+        form::say_skipped("the pause of migrations is measured on a quiet host");
+        return Ok(());
+    }
+    let scratch = Scratch::new()?;
+    let demo = &mut boot_with(&examples::build("examples/counter.c", scratch.path())?)?;
+    let mut slowest = Duration::ZERO;
+    for (engine, mebibytes) in ENGINES.iter().flat_map(|it| [(it, 1), (it, 4)]).rev() {
+        demo.ask(&format!(
+            "schedule run {engine} --name one --expose 80 --memory 5M -- {mebibytes}"
+        ))?;
+        let first = settle(demo, 1, 0)?;
+        let stream = TcpStream::connect((
+            "127.0.0.1",
+            demo.cluster.port(1, 8000).context("the mesh's port")?,
+        ))?;
+        stream.set_read_timeout(Some(Duration::from_secs(60)))?;
+        let (mut count, mut pauses, mut waits) = (0, Vec::new(), Vec::new());
+        visit(&stream, &mut count, &true.into())?;
+        for node in (first..first + 6).map(|it| it % 3 + 1) {
+            let is_over = AtomicBool::new(false);
+            waits.push(thread::scope(|scope| {
+                let client = scope.spawn(|| visit(&stream, &mut count, &is_over));
+                let answer = demo.ask(&format!("schedule migrate one {node}"));
+                is_over.store(true, Relaxed);
+                answer.and(client.join().unwrap())
+            })?);
+            let pause = demo
+                .rows("schedule migration")?
+                .pop()
+                .and_then(|it| it["pause_ns"].as_u64());
+            pauses.push(Duration::from_nanos(
+                pause.context("the pause is not known")?,
+            ));
+        }
+        println!(
+            "{engine}, {mebibytes} MiB, {count} requests: pauses {pauses:.0?}, slowest requests {waits:.0?}"
+        );
+        slowest = pauses.into_iter().fold(slowest, Duration::max);
+        demo.ask("schedule remove one")?;
+        settle(demo, 0, 0)?;
+    }
+    ensure!(
+        slowest <= Duration::from_millis(100),
+        "a pause took {slowest:?}"
+    );
+    Ok(())
+}
+
+#[test]
+fn hundreds_of_containers_are_placed_at_once() -> anyhow::Result<()> {
+    if !form::is_long() {
+        form::say_skipped("the rate of placements is measured on a quiet host");
+        return Ok(());
+    }
+    let demo = &mut Demo::boot("")?;
+    demo.pull(
+        "one",
+        rayos_sim::programs::compile("web").map_err(|why| anyhow!(why))?,
+    )?;
+    for service in 0..12 {
+        demo.ask(&format!(
+            "schedule run one --name s{service} --expose 80 --memory 64K"
+        ))?;
+    }
+    settle(demo, 12, 0)?;
+    let began = Instant::now();
+    for service in 0..12 {
+        demo.ask(&format!("schedule scale s{service} 30"))?;
+    }
+    for (what, command, column) in [
+        ("placed", "schedule nodes", "containers"),
+        ("ready", "schedule status", "ready"),
+    ] {
+        demo.until(what, |demo| {
+            Ok(demo
+                .rows(command)?
+                .iter()
+                .filter_map(|it| it[column].as_u64())
+                .sum::<u64>()
+                == 360)
+        })?;
+        println!(
+            "348 more containers were {what} after {:.2?}",
+            began.elapsed()
+        );
+    }
+    Ok(())
+}

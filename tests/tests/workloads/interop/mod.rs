@@ -1,0 +1,9 @@
+//! Containers that need the compiler of `crates/compiler` or outside programs.
+
+mod containers;
+mod core_suite;
+mod migration;
+mod registry;
+mod schedule;
+mod wasi_suite;
+mod web_servers;

@@ -1,0 +1,224 @@
+//! Twelve web servers in four languages on one node: beside programs that exceed their limits, and after a power cut.
+
+use std::io::{Read, Write};
+use std::net::{Shutdown, TcpStream};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, ensure};
+use rayos_tests::lab::containers::{Node, WITHIN};
+use rayos_tests::lab::{GUEST, Lab};
+use rayos_tests::{form, poll};
+use xtask::examples;
+use xtask::workspace::Scratch;
+
+const LANGUAGES: [(&str, &str); 4] = [
+    ("c", "C"),
+    ("zig", "Zig"),
+    ("ts", "AssemblyScript"),
+    ("rs", "Rust"),
+];
+const POLICIES: [&str; 3] = ["always", "on-failure", "never"];
+const GREEDY_PORT: u16 = 8200;
+const LIMITS: &str = "--cpu 5% --memory 1M --volume large:/data --disk 1M --bandwidth 64K";
+/// Short times with and without the offender take turns, so that a busy host affects both alike.
+const WINDOW: Duration = Duration::from_millis(150);
+const WINDOWS: usize = 61;
+
+struct Server {
+    image: String,
+    name: String,
+    policy: &'static str,
+    port: u16,
+    page: String,
+}
+
+fn servers() -> impl Iterator<Item = Server> {
+    let all = POLICIES
+        .into_iter()
+        .flat_map(|policy| LANGUAGES.map(|it| (policy, it)));
+    all.zip(8100..)
+        .map(|((policy, (ending, language)), port)| Server {
+            image: format!("web-{ending}"),
+            name: format!("{ending}-{policy}"),
+            policy,
+            port,
+            page: format!("<h1>hello from {language}</h1>"),
+        })
+}
+
+fn request(port: u16) -> anyhow::Result<TcpStream> {
+    let mut stream = TcpStream::connect_timeout(&(GUEST, port).into(), WITHIN)?;
+    stream.set_read_timeout(Some(WITHIN))?;
+    stream.write_all(b"GET / HTTP/1.0\r\n\r\n")?;
+    Ok(stream)
+}
+
+/// Requests a second of all servers, each of which always has one to answer.
+fn rate(lab: &Lab) -> anyhow::Result<f64> {
+    lab.within(|| {
+        let (begun, mut answered) = (Instant::now(), 0.0);
+        let mut open = std::collections::VecDeque::new();
+        for server in servers() {
+            open.push_back((request(server.port)?, server));
+        }
+        while let Some((mut stream, server)) = open.pop_front() {
+            let mut page = String::new();
+            stream.read_to_string(&mut page)?;
+            ensure!(page.contains(&server.page), "{}: {page}", server.name);
+            answered += 1.0;
+            if begun.elapsed() < WINDOW {
+                open.push_back((request(server.port)?, server));
+            }
+        }
+        Ok(answered / begun.elapsed().as_secs_f64())
+    })
+}
+
+/// The part of their rate that the servers keep, and for how many seconds the offender ran.
+fn kept_beside(node: &mut Node, name: &str) -> anyhow::Result<(f64, f64)> {
+    let (mut pairs, mut ran) = ([(0.0, 0.0); WINDOWS], 0.0);
+    for (with, without) in &mut pairs {
+        *without = rate(&node.lab)?;
+        let begun = Instant::now();
+        node.guest.ask(&format!("containers resume {name}"))?;
+        *with = rate(&node.lab)?;
+        node.guest.ask(&format!("containers pause {name}"))?;
+        ran += begun.elapsed().as_secs_f64();
+    }
+    pairs.sort_by(|a, b| (a.0 / a.1).total_cmp(&(b.0 / b.1)));
+    let (with, without) = pairs[WINDOWS / 2];
+    println!(
+        "{name}: the servers keep {:.0} % of {without:.0} requests/s",
+        100.0 * with / without
+    );
+    Ok((with / without, ran))
+}
+
+/// Checks that a program that wants all of `what` is held; returns the part of their rate that the servers keep.
+fn offend(node: &mut Node, what: &str) -> anyhow::Result<f64> {
+    let begun = Instant::now();
+    node.run(
+        "greedy-c",
+        what,
+        &format!("{LIMITS} --port {GREEDY_PORT} -- {what}"),
+    )?;
+    node.guest.ask(&format!("containers pause {what}"))?;
+    let before = begun.elapsed().as_secs_f64();
+    let stream = node.lab.within(|| request(GREEDY_PORT))?;
+    let reader = std::io::BufReader::new(stream.try_clone()?);
+    let download = thread::spawn(move || reader.bytes().map_while(Result::ok).count());
+    let (kept, ran) = kept_beside(node, what)?;
+    stream.shutdown(Shutdown::Both)?;
+    let bytes = download.join().ok().context("the client broke")? as f64;
+    let busy = node.cell(what, "busy_ns")?.as_f64().context("no time")? / 1e9;
+    // Waiting for the next slice goes on during a pause, so the share is a little more than the limit.
+    let (got, allowed, unit) = match what {
+        "memory" | "disk" => (node.printed(what)?.parse()?, 512.0..=1024.0, "KiB"),
+        "network" => (
+            bytes / 1024.0 / begun.elapsed().as_secs_f64(),
+            8.0..=72.0,
+            "KiB/s",
+        ),
+        _ => (100.0 * busy / (before + ran), 0.1..=10.0, "% of a core"),
+    };
+    println!("{what}: the offender got {got:.1} {unit}");
+    ensure!(allowed.contains(&got), "{what} is not held");
+    node.guest.ask(&format!("containers stop {what}"))?;
+    Ok(kept)
+}
+
+fn expect_in_browser(lab: &Lab, server: &Server) -> anyhow::Result<()> {
+    let url = format!("http://{GUEST}:{}/", server.port);
+    let profile = format!("--user-data-dir={}/browser", lab.scratch().path().display());
+    let words = [
+        "--headless",
+        "--no-sandbox",
+        "--no-proxy-server",
+        &profile,
+        "--dump-dom",
+        &url,
+    ];
+    let page = lab.run("chromium", &words)?;
+    ensure!(page.contains(&server.page), "{}: {page}", server.name);
+    Ok(())
+}
+
+fn expect_policies(node: &mut Node) -> anyhow::Result<()> {
+    for Server {
+        name,
+        policy,
+        port,
+        page,
+        ..
+    } in servers()
+    {
+        let state = if policy == "never" {
+            "stopped"
+        } else {
+            "running"
+        };
+        poll::until(&format!("{name} to be {state}"), WITHIN, || {
+            Ok(node.cell(&name, "state").ok().filter(|it| it == state))
+        })?;
+        if policy == "never" {
+            node.guest.ask(&format!("containers start {name}"))?;
+        }
+        ensure!(node.curl(port, "/", &[])?.contains(&page), "{name}");
+    }
+    Ok(())
+}
+
+#[test]
+fn twelve_servers_outlast_offenders_and_a_power_cut() -> anyhow::Result<()> {
+    if !form::is_long() {
+        form::say_skipped(
+            "it fetches compilers and measures for minutes; `cargo xtask test --interop --long` runs it",
+        );
+        return Ok(());
+    }
+    let scratch = Scratch::new()?;
+    let mut modules = vec![examples::build("tests/programs/greedy.c", scratch.path())?];
+    for (ending, _) in LANGUAGES {
+        modules.push(examples::build(
+            &format!("examples/web.{ending}"),
+            scratch.path(),
+        )?);
+    }
+    let mut node = Node::boot("native", &modules)?;
+    for Server {
+        image,
+        name,
+        policy,
+        port,
+        page,
+    } in servers()
+    {
+        let handler = if image == "web-rs" {
+            "--handler cgi"
+        } else {
+            ""
+        };
+        node.run(
+            &image,
+            &name,
+            &format!("--port {port} --restart {policy} {handler}"),
+        )?;
+        ensure!(node.curl(port, "/", &[])?.contains(&page), "{name}");
+    }
+    let mut least = f64::MAX;
+    for what in ["cpu", "memory", "disk", "network", "output"] {
+        least = least.min(offend(&mut node, what)?);
+    }
+    node.cut_power()?;
+    expect_policies(&mut node)?;
+    servers()
+        .take(LANGUAGES.len())
+        .try_for_each(|it| expect_in_browser(&node.lab, &it))?;
+    node.guest.is_well()?;
+    ensure!(
+        least >= 0.9,
+        "the servers kept only {least:.2} of their rate"
+    );
+    Ok(())
+}

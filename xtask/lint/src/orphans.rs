@@ -1,0 +1,74 @@
+//! Rule `orphan`: every file of tests belongs to the program that runs them.
+
+use super::finding::Finding;
+use super::source::Tree;
+use super::tokens::matches_at;
+
+pub const NAME: &str = "orphan";
+
+/// The programs whose files cargo does not look for itself.
+const PROGRAMS: [&str; 2] = ["crates/sim/tests/", "tests/tests/"];
+
+pub fn check(tree: &Tree) -> anyhow::Result<Vec<Finding>> {
+    let mut findings = Vec::new();
+    for program in PROGRAMS {
+        let main = format!("{program}main.rs");
+        let Some(main) = tree.source(&main) else {
+            continue;
+        };
+        for source in &tree.sources {
+            let Some(module) = module_of(&source.path, program) else {
+                continue;
+            };
+            let is_named = (0..main.tokens.len())
+                .any(|at| matches_at(&main.tokens, at, &["mod", module, ";"]));
+            if !is_named {
+                findings.push(Finding::new(
+                    NAME,
+                    &source.path,
+                    1,
+                    "the tests of this file never run",
+                    format!("add `mod {module};` to {}", main.path),
+                ));
+            }
+        }
+    }
+    Ok(findings)
+}
+
+/// The module of `program` that a file directly below it is: `tests/a.rs` and `tests/a/mod.rs` are `a`.
+fn module_of<'a>(path: &'a str, program: &str) -> Option<&'a str> {
+    let stem = path.strip_prefix(program)?.strip_suffix(".rs")?;
+    let module = stem
+        .strip_suffix("/mod")
+        .or_else(|| stem.strip_suffix("/main"))
+        .unwrap_or(stem);
+    (module != "main" && !module.contains('/')).then_some(module)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tests::{findings, tree};
+
+    #[test]
+    fn a_file_that_the_program_does_not_name_is_found() {
+        let main = ("tests/tests/main.rs", "mod a;\nmod b;\n");
+        let found = |path| findings(check(&tree(&[main, (path, "")])));
+        for path in [
+            "tests/tests/a.rs",
+            "tests/tests/b/mod.rs",
+            "tests/tests/b/c.rs",
+            "tests/src/d.rs",
+        ] {
+            assert_eq!(found(path), [""; 0], "{path}");
+        }
+        for path in [
+            "tests/tests/d.rs",
+            "tests/tests/d/mod.rs",
+            "tests/tests/d/main.rs",
+        ] {
+            assert_eq!(found(path).len(), 1, "{path}");
+        }
+    }
+}

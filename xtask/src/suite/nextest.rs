@@ -1,0 +1,189 @@
+//! Calls cargo-nextest and reads its output.
+
+use std::ffi::OsString;
+use std::fmt;
+use std::path::PathBuf;
+use std::process::Command;
+use std::sync::mpsc::RecvTimeoutError;
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use serde_json::Value;
+
+use super::results::Results;
+use super::selection::Selection;
+use crate::deadline::Deadline;
+use crate::progress::{self, Task};
+use crate::{namespace, workspace};
+
+const BUILD_TIMEOUT: Duration = Duration::from_secs(90 * 60);
+/// Selects the tests for which [`Test::is_interop`] holds.
+const INTEROP: &str = "test(/(^|::)interop::/)";
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Test {
+    pub package: String,
+    pub name: String,
+}
+
+impl Test {
+    pub fn is_interop(&self) -> bool {
+        self.name.split("::").any(|module| module == "interop")
+    }
+}
+
+impl fmt::Display for Test {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "{} {}", self.package, self.name)
+    }
+}
+
+pub struct Nextest<'a> {
+    selection: &'a Selection,
+    is_interop: bool,
+    variables: Vec<(&'static str, OsString)>,
+}
+
+impl<'a> Nextest<'a> {
+    pub fn new(selection: &'a Selection, is_interop: bool) -> Self {
+        Nextest {
+            selection,
+            is_interop,
+            variables: Vec::new(),
+        }
+    }
+
+    /// Sets an environment variable for the tests.
+    pub fn env(&mut self, name: &'static str, value: impl Into<OsString>) {
+        self.variables.push((name, value.into()));
+    }
+
+    /// Builds the test programs, and lists the selected tests of both tiers.
+    pub fn list(&self) -> anyhow::Result<Vec<Test>> {
+        let deadline = Deadline::after(BUILD_TIMEOUT);
+        // Machine tests run the workspace's programs. One call builds them with the same dependencies as the tests.
+        let mut build = self.cargo(&["build", "--bins", "--tests"]);
+        progress::run("building the tests", &mut build, deadline)?;
+        let mut list = self.cargo(&["nextest", "list", "--filterset", &self.selection.filterset]);
+        list.args(["--message-format", "json"]);
+        let (is_success, output) = progress::capture("listing the tests", &mut list, deadline)?;
+        ensure!(is_success, "cannot list the tests:\n{}", output.trim_end());
+        let mut documents = output.lines().filter(|line| line.starts_with('{'));
+        parse_list(documents.next_back().unwrap_or_default())
+            .context("cannot read nextest's list of tests")
+    }
+
+    /// Runs the selected tests of one tier, and returns whether all passed.
+    pub fn run(&self, results: &mut Results, is_long: bool) -> anyhow::Result<bool> {
+        let operator = if self.is_interop { '&' } else { '-' };
+        let filterset = format!("({}) {operator} {INTEROP}", self.selection.filterset);
+        let mut command = self.cargo(&["nextest", "run", "--filterset", &filterset]);
+        command
+            .args(["--profile", profile(is_long), "--cargo-quiet"])
+            .args(["--color", "never", "--show-progress", "none"])
+            .envs(self.variables.iter().cloned());
+        let (mut child, lines) = progress::spawn(&mut namespace::privileged(command))?;
+        let mut task = Task::start("testing");
+        // nextest has a timeout for each test.
+        loop {
+            match lines.recv_timeout(progress::REFRESH) {
+                Ok(line) => {
+                    let result = parse_result(&line);
+                    let is_passed = result.as_ref().is_some_and(|(_, is_passed, _)| *is_passed);
+                    if let Some((test, is_passed, time)) = result {
+                        results.record(test, is_passed, time);
+                    }
+                    if !is_passed && !is_banner(&line) {
+                        progress::print(&line);
+                    }
+                }
+                Err(RecvTimeoutError::Timeout) => {}
+                Err(RecvTimeoutError::Disconnected) => return Ok(child.wait()?.success()),
+            }
+            task.update(&results.status(task.elapsed()));
+        }
+    }
+
+    /// Where [`Nextest::run`] leaves its JUnit XML. nextest does not follow `CARGO_TARGET_DIR` here.
+    pub fn junit_report(is_long: bool) -> PathBuf {
+        let store = workspace::root().join("target/nextest");
+        store.join(profile(is_long)).join("junit.xml")
+    }
+
+    fn cargo(&self, arguments: &[&str]) -> Command {
+        let mut command = workspace::cargo();
+        command.args(arguments);
+        for package in &self.selection.packages {
+            command.args(["--package", package]);
+        }
+        command
+    }
+}
+
+fn profile(is_long: bool) -> &'static str {
+    if is_long { "long" } else { "default" }
+}
+
+/// Whether the line is one that the progress line and the final report replace.
+fn is_banner(line: &str) -> bool {
+    let prefixes = [
+        "───",
+        " Nextest run ID",
+        "     Summary [",
+        "error: test run failed",
+    ];
+    prefixes.iter().any(|prefix| line.starts_with(prefix))
+        || (line.starts_with("    Starting ") && line.contains(" across "))
+}
+
+fn parse_list(json: &str) -> Option<Vec<Test>> {
+    let document: Value = serde_json::from_str(json).ok()?;
+    let mut tests = Vec::new();
+    for suite in document["rust-suites"].as_object()?.values() {
+        for (name, case) in suite["testcases"].as_object()? {
+            if case["filter-match"]["status"] == "matches" {
+                let (package, name) = (suite["package-name"].as_str()?.to_string(), name.clone());
+                tests.push(Test { package, name });
+            }
+        }
+    }
+    Some(tests)
+}
+
+/// Parses `PASS [   0.038s] ( 3/20) package::binary module::test` into the test, whether it passed, and its time.
+///
+/// nextest's JSON output would not do: it holds the results of a program back until its last test has ended.
+fn parse_result(line: &str) -> Option<(Test, bool, Duration)> {
+    let (status, rest) = line.split_once(" [").filter(|_| !is_banner(line))?;
+    let (seconds, rest) = rest.split_once("s] ")?;
+    let time = Duration::try_from_secs_f64(seconds.trim().parse().ok()?).ok()?;
+    let mut words = rest.split_whitespace().rev();
+    let name = words.next()?.to_string();
+    let package = words.next()?.split("::").next()?.to_string();
+    let is_passed = ["PASS", "LEAK", "SLOW"].contains(&status.trim());
+    Some((Test { package, name }, is_passed, time))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_end_of_a_test_is_a_result() {
+        let (test, is_passed, time) =
+            parse_result("        PASS [   0.500s] ( 3/20) a-b::c m::t").unwrap();
+        assert_eq!(
+            (&*test.to_string(), is_passed, time.as_millis()),
+            ("a-b m::t", true, 500)
+        );
+        for status in ["FAIL", "SIGABRT", "TIMEOUT"] {
+            let result = parse_result(&format!("{status:>12} [   2.005s] a-b m::t"));
+            assert!(!result.unwrap().1, "{status}");
+        }
+        assert_eq!(parse_result("        SLOW [>300.000s] a-b m::t"), None);
+        assert_eq!(
+            parse_result("     Summary [   2.091s] 4 tests run: 1 passed"),
+            None
+        );
+    }
+}

@@ -1,0 +1,155 @@
+//! Counts the results of a run, estimates the time left, and writes the final report.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::Context;
+
+use super::nextest::Test;
+use super::selection::MACHINE_TESTS;
+use crate::progress::clock;
+
+const SLOWEST_SHOWN: usize = 10;
+
+pub struct Results {
+    /// Seconds that each test took when it last passed.
+    history: BTreeMap<String, f64>,
+    /// Seconds that each unfinished test is expected to take.
+    pending: BTreeMap<Test, f64>,
+    /// The expected seconds of the finished tests.
+    expected_done: f64,
+    finished: Vec<(Duration, Test)>,
+    failed: Vec<Test>,
+}
+
+impl Results {
+    pub fn new(tests: &[Test], history: &Path) -> Results {
+        let text = fs::read_to_string(history).unwrap_or_default();
+        let history: BTreeMap<String, f64> = serde_json::from_str(&text).unwrap_or_default();
+        let expected = |test: &Test| {
+            let known = history.get(&test.to_string()).copied();
+            (test.clone(), known.unwrap_or_else(|| typical_seconds(test)))
+        };
+        Results {
+            pending: tests.iter().map(expected).collect(),
+            history,
+            expected_done: 0.0,
+            finished: Vec::new(),
+            failed: Vec::new(),
+        }
+    }
+
+    pub fn record(&mut self, test: Test, is_passed: bool, time: Duration) {
+        let Some(expected) = self.pending.remove(&test) else {
+            return;
+        };
+        self.expected_done += expected;
+        if is_passed {
+            self.history.insert(test.to_string(), time.as_secs_f64());
+        } else {
+            self.failed.push(test.clone());
+        }
+        self.finished.push((time, test));
+    }
+
+    pub fn have_all_passed(&self) -> bool {
+        self.failed.is_empty() && self.pending.is_empty()
+    }
+
+    /// Keeps the times for the next run's estimate.
+    pub fn save(&self, history: &Path) -> anyhow::Result<()> {
+        fs::write(history, serde_json::to_string_pretty(&self.history)?)
+            .with_context(|| format!("cannot write {}", history.display()))
+    }
+
+    /// The text of the progress line.
+    pub fn status(&self, elapsed: Duration) -> String {
+        let done = self.finished.len();
+        let mut text = format!("{done}/{}", done + self.pending.len());
+        if !self.failed.is_empty() {
+            text += &format!(", {} failed", self.failed.len());
+        }
+        // Assume one test on each core at first, and the observed pace as tests finish.
+        const PRIOR_SECONDS: f64 = 60.0;
+        let pace = (elapsed.as_secs_f64() + PRIOR_SECONDS)
+            / (self.expected_done + PRIOR_SECONDS * super::cores() as f64);
+        let left = Duration::try_from_secs_f64(self.pending.values().sum::<f64>() * pace);
+        format!("{text}, about {} left", clock(left.unwrap_or_default()))
+    }
+
+    /// The slowest tests, the failures, the time, and the counts as the last line.
+    pub fn report(mut self, elapsed: Duration) -> String {
+        let mut text = String::from("\nslowest tests:\n");
+        self.finished.sort_by(|one, other| other.cmp(one));
+        for (time, test) in self.finished.iter().take(SLOWEST_SHOWN) {
+            text += &format!("{:7.1} s  {test}\n", time.as_secs_f64());
+        }
+        if !self.failed.is_empty() {
+            text += "\nfailed:\n";
+            text.extend(self.failed.iter().map(|test| format!("  {test}\n")));
+        }
+        text += &format!("\nfinished in {}", clock(elapsed));
+        if !self.pending.is_empty() {
+            text += &format!("; {} did not run, and count as failed", self.pending.len());
+        }
+        let passed = self.finished.len() - self.failed.len();
+        let failed = self.failed.len() + self.pending.len();
+        format!("{text}\n{passed} passed, {failed} failed")
+    }
+}
+
+/// The average time of this kind of test, for the first run in a checkout.
+fn typical_seconds(test: &Test) -> f64 {
+    match test.package.as_str() {
+        MACHINE_TESTS if test.is_interop() => 15.0,
+        MACHINE_TESTS => 5.0,
+        "rayos-sim" => 0.7,
+        _ => 0.05,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::workspace::Scratch;
+
+    fn tests(count: u64) -> Vec<Test> {
+        let test = |index| Test {
+            package: "a".to_string(),
+            name: format!("t{index}"),
+        };
+        (0..count).map(test).collect()
+    }
+
+    #[test]
+    fn the_report_has_the_ten_slowest_tests_and_counts_unfinished_ones_as_failed() {
+        let tests = tests(13);
+        let mut results = Results::new(&tests, Path::new(""));
+        for (seconds, test) in (0..12).zip(tests) {
+            results.record(test, seconds != 0, Duration::from_secs(seconds));
+        }
+        let report = results.report(Duration::from_secs(61));
+        assert!(
+            report.starts_with("\nslowest tests:\n   11.0 s  a t11\n"),
+            "{report}"
+        );
+        let end = "    2.0 s  a t2\n\nfailed:\n  a t0\n\n\
+            finished in 1:01; 1 did not run, and count as failed\n11 passed, 2 failed";
+        assert!(report.ends_with(end), "{report}");
+    }
+
+    #[test]
+    fn the_estimate_uses_the_times_of_the_last_run() {
+        let scratch = Scratch::new().unwrap();
+        let (tests, history) = (tests(1), scratch.path().join("times"));
+        let mut first = Results::new(&tests, &history);
+        assert_eq!(first.status(Duration::ZERO), "0/1, about 0:00 left");
+        let time = Duration::from_secs_f64(90.5 * crate::suite::cores() as f64);
+        first.record(tests[0].clone(), true, time);
+        first.save(&history).unwrap();
+        let second = Results::new(&tests, &history);
+        assert_eq!(second.status(Duration::ZERO), "0/1, about 1:30 left");
+    }
+}

@@ -1,0 +1,22 @@
+//! The tasks of `cargo xtask` that use the kernel's code; xtask hands them over.
+
+mod audit;
+mod bft;
+
+use std::process::ExitCode;
+
+use clap::Parser;
+
+#[derive(Parser)]
+#[command(name = "cargo xtask", bin_name = "cargo xtask")]
+enum Task {
+    Audit(audit::Options),
+    Bft(bft::Options),
+}
+
+fn main() -> ExitCode {
+    xtask::outcome::exit_code(match Task::parse() {
+        Task::Audit(options) => audit::command(&options),
+        Task::Bft(options) => bft::command(&options),
+    })
+}
