@@ -8,6 +8,7 @@ pub mod drill;
 pub mod framed;
 mod frames;
 mod hardware;
+mod heap;
 pub mod history;
 mod host;
 pub mod hostile;
@@ -29,6 +30,7 @@ mod workers;
 mod world;
 
 pub use disk::{DiskFaults, DiskModel, DiskMood, DiskSettings, ModelKind, SimDisk};
+pub use heap::Heap;
 pub use host::Host;
 pub use machine::{Settings, SimMachine};
 pub use screen::TextScreen;

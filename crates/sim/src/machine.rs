@@ -2,6 +2,7 @@
 
 use crate::disk::{DiskSettings, SimDisk};
 use crate::hardware::Hardware;
+use crate::heap::{Heap, uncharged};
 use crate::segment::{Segment, SegmentPort};
 use crate::tpm::{SimTpm, TpmSettings};
 use crate::wire::Wire;
@@ -85,6 +86,8 @@ pub struct SimMachine {
     pub ports: Vec<SegmentPort>,
     pub tpm: Option<SimTpm>,
     pub hardware: Hardware,
+    /// Counts what the kernel allocates in its ticks.
+    pub heap: Heap,
     workers: Workers,
     log: Box<Log>,
     trace: Box<Trace>,
@@ -119,6 +122,7 @@ impl SimMachine {
             ports: ports(&settings),
             tpm: tpm(&settings),
             hardware: Hardware::default(),
+            heap: Heap::default(),
             workers: Workers::new(settings.cores),
             log: Box::new(Log::new()),
             trace: Box::new(Trace::new()),
@@ -275,7 +279,7 @@ impl Machine for SimMachine {
     }
 
     fn take_buffer(&mut self, bytes: usize) -> Option<Buffer> {
-        Some(Buffer::new(vec![0; bytes].leak(), 0))
+        Some(Buffer::new(uncharged(|| vec![0; bytes]).leak(), 0))
     }
 
     fn log(&self) -> &Log {
@@ -336,9 +340,11 @@ impl Machine for SimMachine {
         });
     }
 
-    /// Its allocations come from the host and are not counted.
+    /// A heap without a limit looks empty, whatever the kernel has allocated.
     fn heap_free_bytes(&self) -> u64 {
-        (self.settings.memory_bytes / 8).saturating_sub(self.hardware.leaked_bytes)
+        let free = self.heap.free_bytes().map(|bytes| bytes as u64);
+        free.unwrap_or(self.settings.memory_bytes / 8)
+            .saturating_sub(self.hardware.leaked_bytes)
     }
 
     fn memory(&self, view: &mut MemoryView) {

@@ -1,6 +1,7 @@
 //! A simulated Ethernet segment: ports on one wire, and what happens to frames on it.
 
 use crate::frames;
+use crate::heap::uncharged;
 use crate::offload;
 use rayos_kernel::base::network_port::{
     Checksums, Frame, NetworkPort, Offload, PortCounters, PortFacts,
@@ -281,8 +282,10 @@ impl SegmentPort {
         self.counters.sent_frames += 1;
         self.counters.sent_bytes += frame.len() as u64;
         let (mut wire, pending) = (self.segment.lock(), frame.pending);
-        offload::perform(frame.bytes_mut(), pending, &mut |bytes| {
-            wire.carry(self.station, bytes);
+        uncharged(|| {
+            offload::perform(frame.bytes_mut(), pending, &mut |bytes| {
+                wire.carry(self.station, bytes);
+            });
         });
     }
 
@@ -315,7 +318,7 @@ impl NetworkPort for SegmentPort {
         arrivals.front().filter(|arrival| arrival.at <= now)?;
         let bytes = arrivals.pop_front()?.bytes;
         drop(wire);
-        let mut frame = frames::take(bytes.len())?;
+        let mut frame = uncharged(|| frames::take(bytes.len()))?;
         frame.bytes_mut().copy_from_slice(&bytes);
         if self.segment.shape.is_trusted {
             frame.checksums = Checksums::Trusted;
@@ -335,7 +338,7 @@ impl NetworkPort for SegmentPort {
         if self.outside >= OUT_FRAMES {
             return None;
         }
-        let frame = frames::take(bytes)?;
+        let frame = uncharged(|| frames::take(bytes))?;
         self.outside += 1;
         Some(frame)
     }

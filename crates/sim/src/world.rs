@@ -133,7 +133,8 @@ impl World {
         self.move_clock(now);
         for index in due {
             let node = &mut self.nodes[index];
-            node.deadline = node.kernel.tick();
+            let heap = node.kernel.machine::<SimMachine>().heap;
+            node.deadline = heap.charge(|| node.kernel.tick());
         }
         self.move_clock(self.now + TICK_TIME);
         true

@@ -7,12 +7,13 @@ use super::tokens::{Kind, Token, matches_at};
 pub const NAME: &str = "unsafe";
 
 /// The only folders with unsafe code; the compiler has to promise its library what the kernel checks.
-const FOLDERS: [&str; 5] = [
+const FOLDERS: [&str; 6] = [
     "crates/allocators/src/",
     "crates/compiler/src/",
     "crates/guest/src/arch.rs",
     "crates/kernel/src/arch/",
     "crates/kernel/src/memory/",
+    "crates/sim/src/heap.rs",
 ];
 
 pub fn check(tree: &Tree) -> anyhow::Result<Vec<Finding>> {

@@ -293,7 +293,7 @@ impl Disk for SimDisk {
         let in_flight = self.in_flight.iter().enumerate();
         let (first, _) = in_flight.min_by_key(|(_, (at, _))| *at)?;
         let (_, mut request) = self.in_flight.remove(first);
-        let result = self.carry_out(&mut request);
+        let result = crate::heap::uncharged(|| self.carry_out(&mut request));
         Some(DiskDone { request, result })
     }
 
