@@ -3,10 +3,12 @@
 //! An allocation over the limit fails as it does on a real machine: `try_reserve` returns an error, and any other
 //! allocation aborts the process.
 
+use rayos_kernel::base::prng::Prng;
 use std::alloc::{GlobalAlloc, Layout, System};
+use std::backtrace::Backtrace;
 use std::cell::Cell;
 use std::ptr;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
 
 const UNLIMITED: usize = usize::MAX;
 
@@ -18,18 +20,29 @@ thread_local! {
 #[derive(Clone, Copy)]
 pub struct Heap(&'static Counters);
 
+#[derive(Default)]
 struct Counters {
     used_bytes: AtomicUsize,
     peak_bytes: AtomicUsize,
     limit_bytes: AtomicUsize,
+    reserved_bytes: AtomicU64,
+    failure_one_in: AtomicU64,
+    /// Seeds the choice of the next injected failure.
+    queries: AtomicU64,
+    has_run_out: AtomicBool,
 }
 
 impl Default for Heap {
     fn default() -> Self {
+        rayos_kernel::base::heap::register(|| {
+            CURRENT
+                .get()
+                .and_then(Self::available_bytes)
+                .unwrap_or(u64::MAX)
+        });
         Self(Box::leak(Box::new(Counters {
-            used_bytes: AtomicUsize::new(0),
-            peak_bytes: AtomicUsize::new(0),
             limit_bytes: AtomicUsize::new(UNLIMITED),
+            ..Counters::default()
         })))
     }
 }
@@ -60,9 +73,31 @@ impl Heap {
         self.0.limit_bytes.store(self.used_bytes() + bytes, Relaxed);
     }
 
+    /// Makes the heap look full to one in `one_in` of the kernel's fallible allocations and admission checks; 0 is never.
+    pub fn inject_failures(self, one_in: u64) {
+        self.0.failure_one_in.store(one_in, Relaxed);
+    }
+
+    pub(crate) fn set_reserved_bytes(self, bytes: u64) {
+        self.0.reserved_bytes.store(bytes, Relaxed);
+    }
+
+    /// The free memory as the kernel sees it; `None` if there is no limit.
+    pub(crate) fn available_bytes(self) -> Option<u64> {
+        let one_in = self.0.failure_one_in.load(Relaxed);
+        if one_in > 0 && Prng::new(self.0.queries.fetch_add(1, Relaxed)).one_in(one_in) {
+            return Some(0);
+        }
+        Some((self.free_bytes()? as u64).saturating_sub(self.0.reserved_bytes.load(Relaxed)))
+    }
+
     fn maybe_take(self, bytes: usize) -> bool {
         // A panic must be able to print its message.
         if self.free_bytes().is_some_and(|free| bytes > free) && !std::thread::panicking() {
+            // The standard library's own report would need memory from this heap.
+            if !self.0.has_run_out.swap(true, Relaxed) {
+                uncharged(|| eprintln!("the heap has run out: {}", Backtrace::capture()));
+            }
             return false;
         }
         let used = self.0.used_bytes.fetch_add(bytes, Relaxed) + bytes;

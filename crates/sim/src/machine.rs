@@ -342,9 +342,13 @@ impl Machine for SimMachine {
 
     /// A heap without a limit looks empty, whatever the kernel has allocated.
     fn heap_free_bytes(&self) -> u64 {
-        let free = self.heap.free_bytes().map(|bytes| bytes as u64);
+        let free = self.heap.available_bytes();
         free.unwrap_or(self.settings.memory_bytes / 8)
             .saturating_sub(self.hardware.leaked_bytes)
+    }
+
+    fn reserve_heap(&mut self, bytes: u64) {
+        self.heap.set_reserved_bytes(bytes);
     }
 
     fn memory(&self, view: &mut MemoryView) {

@@ -3,6 +3,7 @@
 mod api;
 mod cluster;
 mod foresight;
+mod memory;
 mod mesh;
 mod net;
 mod observe;

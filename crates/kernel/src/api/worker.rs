@@ -7,6 +7,7 @@ use super::line::Line;
 use crate::base::asker::Asker;
 use crate::base::console::{Console, ConsoleView};
 use crate::base::fixed::Queue;
+use crate::base::heap::TryGrow;
 use crate::base::subject::Subject;
 use crate::base::time::{Duration, Instant};
 use crate::base::verdict::Verdict;
@@ -125,7 +126,7 @@ impl Worker {
     /// A file of that length comes first, and is kept or dropped. Says whether there is memory for it.
     pub fn expect_file(&mut self, length: usize, is_kept: bool) -> bool {
         self.file = Vec::new();
-        let has_memory = !is_kept || self.file.try_reserve_exact(length).is_ok();
+        let has_memory = !is_kept || self.file.try_grow_exact(length).is_ok();
         self.file_left = if has_memory { length } else { 0 };
         has_memory
     }

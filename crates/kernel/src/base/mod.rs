@@ -28,6 +28,7 @@ pub mod file_sink;
 pub mod fixed;
 pub mod foresight_settings;
 pub mod hash;
+pub mod heap;
 pub mod histogram;
 pub mod input;
 pub mod invariant;

@@ -266,6 +266,10 @@ impl Machine for Metal {
         memory::heap::free_bytes()
     }
 
+    fn reserve_heap(&mut self, bytes: u64) {
+        memory::heap::set_reserved_bytes(bytes);
+    }
+
     fn threads(&self, view: &mut ThreadsView) {
         sched::view(view, clock::now());
     }

@@ -12,6 +12,7 @@ use super::tick::TickView;
 use super::{Entry, Failure, LogArea, Login, Reply, Route, Saved, Subsystem, Task};
 use crate::arch::view::{CpuView, InterruptsView};
 use crate::base::evidence::EvidenceQueue;
+use crate::base::heap;
 use crate::base::log::{Level, Log};
 use crate::base::machine::{BootView, PowerAction};
 use crate::base::pause::{PauseCursor, PauseDetector};
@@ -32,8 +33,6 @@ use core::fmt;
 
 /// How long the power waits at most for what is not on the disk yet.
 const POWER_PATIENCE: Duration = Duration::from_secs(1);
-/// For allocations that cannot be refused, and for what fragmentation makes useless.
-const HEAP_RESERVE_BYTES: u64 = 2 << 20;
 
 pub struct Around {
     pub machine: Box<dyn Machine>,
@@ -147,7 +146,7 @@ impl Around {
     pub fn spare_bytes(&self) -> usize {
         self.machine
             .heap_free_bytes()
-            .saturating_sub(HEAP_RESERVE_BYTES) as usize
+            .saturating_sub(heap::RESERVE_BYTES) as usize
     }
 
     pub fn threads(&self) -> Box<ThreadsView> {

@@ -78,6 +78,10 @@ pub trait Machine: Any {
 
     /// Unlike `memory`, cheap enough for every tick.
     fn heap_free_bytes(&self) -> u64;
+
+    /// Sets how much of the free heap is kept for the store, which cannot refuse what its cluster has committed.
+    /// `heap_free_bytes` leaves it out.
+    fn reserve_heap(&mut self, bytes: u64);
     fn threads(&self, view: &mut ThreadsView);
     /// How full the machine's own bounded things are, by their names in `limits.rs`.
     fn usages(&self, _visit: &mut dyn FnMut(&Usage)) {}

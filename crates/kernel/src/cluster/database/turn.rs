@@ -97,6 +97,17 @@ impl Database {
         }
     }
 
+    /// Memory that the store may still allocate within its limits.
+    fn headroom_bytes(&self) -> u64 {
+        let Stage::Running(running) = &self.stage else {
+            return 0;
+        };
+        let (replica, quota) = (&running.replica, running.founding.quota());
+        quota.saturating_sub(replica.state.bytes())
+            + replica.raft.headroom_bytes(quota)
+            + self.clients.room() as u64
+    }
+
     /// Takes the next record that the log held. A log that is read anew begins with its first one.
     fn learn(&mut self, lsn: Lsn, record: &[u8]) {
         if lsn <= self.read_through || !matches!(self.stage, Stage::Reading(_)) {
@@ -232,6 +243,7 @@ impl Subsystem for Database {
                 self.go_on(around, log, cluster);
             });
         });
+        around.machine.reserve_heap(self.headroom_bytes());
         around
             .evidence
             .take_from(&mut self.clients.offenders.evidence);

@@ -36,6 +36,14 @@ impl Raft {
         self.settings.log_bytes_max = bytes;
     }
 
+    /// Bytes by which the log and the snapshots may still grow in memory, for a state of at most `state_bytes`.
+    pub fn headroom_bytes(&self, state_bytes: u64) -> u64 {
+        let snapshot = self.snapshots.latest.as_ref().map_or(0, |it| it.bytes());
+        // The previous snapshot is kept until the next one is complete.
+        let bytes_max = self.settings.log_bytes_max as u64 + 2 * state_bytes;
+        bytes_max.saturating_sub(self.window.bytes() + snapshot as u64)
+    }
+
     pub fn uncommitted_bytes(&self) -> u64 {
         self.window
             .bytes_between(self.commit, self.window.last().index)

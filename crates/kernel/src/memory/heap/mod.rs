@@ -55,6 +55,7 @@ static LOCALS: [IrqLock<Local>; CORES_MAX] = [const {
 }; CORES_MAX];
 static SHARED: IrqLock<Late<Shared>> = IrqLock::new(Late::new());
 static FREE_BYTES: AtomicU64 = AtomicU64::new(0);
+static RESERVED_BYTES: AtomicU64 = AtomicU64::new(0);
 static SHARE_BYTES: AtomicU64 = AtomicU64::new(0);
 static HAS_SURPLUS: AtomicBool = AtomicBool::new(false);
 static IS_DEBUGGED: AtomicBool = AtomicBool::new(false);
@@ -82,6 +83,7 @@ pub(super) fn start(total_bytes: u64, settings: &MemorySettings) -> Result<(), M
     let share = share_of(total_bytes, owner::free_bytes(), settings);
     SHARE_BYTES.store(share, Relaxed);
     set_heap(share);
+    crate::base::heap::register(free_bytes);
     owner::with(|memory| {
         memory
             .frames
@@ -109,10 +111,15 @@ pub(super) fn share_bytes() -> u64 {
     SHARE_BYTES.load(Relaxed)
 }
 
-/// Its free blocks, and what it can still map. Takes no lock.
+pub fn set_reserved_bytes(bytes: u64) {
+    RESERVED_BYTES.store(bytes, Relaxed);
+}
+
+/// Its free blocks and what it can still map, less what is reserved. Takes no lock.
 pub fn free_bytes() -> u64 {
     let frames = owner::unused_bytes().saturating_sub(OTHERS_BYTES);
-    FREE_BYTES.load(Relaxed) + (frames & !(extent_bytes() as u64 - 1))
+    let free = FREE_BYTES.load(Relaxed) + (frames & !(extent_bytes() as u64 - 1));
+    free.saturating_sub(RESERVED_BYTES.load(Relaxed))
 }
 
 /// Would `shrink` be of use to others?

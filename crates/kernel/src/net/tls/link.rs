@@ -6,6 +6,7 @@
 use super::framing::Framing;
 use super::handshakes::Turn;
 use super::{PATIENCE, TLS_BYTES_A_TICK, Tick};
+use crate::base::heap::TryGrow;
 use crate::base::time::{Duration, Instant};
 use crate::net::fairness::Client;
 use crate::net::packet::Endpoint;
@@ -162,7 +163,7 @@ impl Link {
             if incoming.len() + count > INCOMING_BYTES_MAX {
                 return Err("a TLS handshake message is too long");
             }
-            incoming.try_reserve(count).map_err(|_| "out of memory")?;
+            incoming.try_grow(count).map_err(|_| "out of memory")?;
             incoming.extend_from_slice(&bytes[..count]);
             tcp.consume(self.id, count);
             tick.decrypted += count;

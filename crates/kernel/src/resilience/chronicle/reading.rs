@@ -1,6 +1,7 @@
 //! Reads the records of earlier boots for commands.
 
 use super::{Chronicle, Message};
+use crate::base::heap::TryGrow;
 use crate::base::report::{Report, Value};
 use crate::limits::{CHRONICLE_ANSWER_BYTES, CHRONICLE_SHOWN_MAX};
 use crate::security::audit::AuditTrail;
@@ -140,7 +141,7 @@ impl Run {
             Wish::Trail { .. } | Wish::Messages => CHRONICLE_ANSWER_BYTES,
         };
         // Before it begins: a reading that nobody takes is in the way of all others.
-        let reserved = self.records.try_reserve_exact(wanted);
+        let reserved = self.records.try_grow_exact(wanted);
         reserved.map_err(|_| Trouble::Log(LogError::NoMemory))?;
         log.read(from, through).map_err(Trouble::Log)
     }

@@ -1,6 +1,7 @@
 //! `ls`, `cat`, `put` and the other commands on files.
 
 use crate::base::file_sink::FileSink;
+use crate::base::heap::TryGrow;
 use crate::base::report::Report;
 use crate::storage::Storage;
 use crate::storage::files::{self, Act, Files, Wish};
@@ -195,7 +196,7 @@ pub fn task(wish: Wish, purpose: Purpose) -> Task {
 pub async fn read_whole(cx: &mut Cx, path: &str, most: usize) -> Result<Vec<u8>, Failure> {
     let mut whole = Vec::new();
     read_pieces(cx, path, &mut |piece| {
-        let has_room = whole.len() + piece.len() <= most && whole.try_reserve(piece.len()).is_ok();
+        let has_room = whole.len() + piece.len() <= most && whole.try_grow(piece.len()).is_ok();
         has_room.then(|| whole.extend_from_slice(piece))
     })
     .await?;

@@ -2,6 +2,7 @@
 
 use super::{Act, Files, Wish};
 use crate::base::file_sink::{FileId, FileSink};
+use crate::base::heap::TryGrow;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
@@ -48,7 +49,7 @@ impl FileWork {
                     Some(Ok(piece)) if piece.is_empty() => return None,
                     Some(Ok(piece)) => {
                         let fits = whole.len() + piece.len() <= *most;
-                        if !fits || whole.try_reserve(piece.len()).is_err() {
+                        if !fits || whole.try_grow(piece.len()).is_err() {
                             break Err("the file is too large".into());
                         }
                         whole.extend_from_slice(&piece);

@@ -3,6 +3,7 @@
 //! It is used if its digest is the one that the machine was booted with, in the setting `compiler`. Without it, programs are interpreted.
 
 use crate::base::file_sink::FileId;
+use crate::base::heap::TryGrow;
 use crate::base::job::Order;
 use crate::base::log::Level;
 use crate::base::time::{Duration, Instant};
@@ -73,7 +74,7 @@ impl Compiler {
                 match around.get_mut::<Storage>().files.read(*file) {
                     Some(Ok(piece)) => {
                         let fits = bytes.len() + piece.len() <= FILE_BYTES_MAX;
-                        if !fits || bytes.try_reserve(piece.len()).is_err() {
+                        if !fits || bytes.try_grow(piece.len()).is_err() {
                             return Err("it is too large for this node's memory".into());
                         }
                         bytes.extend_from_slice(&piece);

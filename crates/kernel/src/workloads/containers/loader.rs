@@ -7,6 +7,7 @@ use super::image_commands::SHOWN_BYTES;
 use super::images::{code_path_of, path_of};
 use super::program::{Program, Trouble};
 use crate::base::digest::{Digest, Hashed, Hex};
+use crate::base::heap::TryGrow;
 use crate::base::job::Order;
 use crate::base::log::Level;
 use crate::base::time::{Duration, Instant};
@@ -143,7 +144,7 @@ impl Loader {
         );
         around.note(Level::Info, "compiler", text);
         let tag = self.key?.tag(&program.code()?);
-        code.try_reserve_exact(tag.len()).ok()?;
+        code.try_grow_exact(tag.len()).ok()?;
         code.extend(tag);
         let files = &mut around.get_mut::<Storage>().files;
         let work = FileWork::write(files, &code_path_of(&self.digest), Act::Receive, code);

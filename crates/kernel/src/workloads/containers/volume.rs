@@ -3,6 +3,7 @@
 //! Each file is written whole, and what was removed goes last. So a program that writes a new file and gives it the name
 //! of the old one finds one of the two after a power cut.
 
+use crate::base::heap::TryGrow;
 use crate::base::time::{Duration, Instant};
 use crate::storage::fat::FatError;
 use crate::storage::files::FileWork;
@@ -186,7 +187,7 @@ impl Volume {
                     return Ok(());
                 };
                 if let Content::File(contents) = &node.content {
-                    if bytes.try_reserve_exact(contents.len()).is_err() {
+                    if bytes.try_grow_exact(contents.len()).is_err() {
                         self.steps.push_front(step);
                         return Ok(());
                     }

@@ -6,6 +6,7 @@
 use super::records::{decode, encode};
 use super::state::{NodeNumber, State};
 use crate::base::digest::{Digest, Hex, sha256};
+use crate::base::heap::TryGrow;
 use crate::base::job::Order;
 use crate::base::log::Level;
 use crate::base::time::{Duration, Instant};
@@ -264,7 +265,7 @@ impl Fetch {
             } => {
                 let size = size.unwrap_or(0);
                 if size > Containers::file_bytes_max(around)
-                    || bytes.try_reserve_exact(size - bytes.len()).is_err()
+                    || bytes.try_grow_exact(size - bytes.len()).is_err()
                 {
                     return Err("it is too large for this node's memory".into());
                 }

@@ -3,6 +3,7 @@
 //! Limits: `OUTPUT_BYTES_MAX`.
 
 use super::errno::Errno;
+use crate::base::heap::TryGrow;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
@@ -40,7 +41,7 @@ impl Exchange {
     pub(super) fn write(&mut self, bytes: &[u8]) -> Result<usize, Errno> {
         let (count, most) = (bytes.len(), self.room_bytes.min(OUTPUT_BYTES_MAX));
         self.output
-            .take_if(|it| it.len() + count > most || it.try_reserve(count).is_err());
+            .take_if(|it| it.len() + count > most || it.try_grow(count).is_err());
         let output = self.output.as_mut().ok_or(Errno::FileTooBig)?;
         output.extend_from_slice(bytes);
         Ok(count)

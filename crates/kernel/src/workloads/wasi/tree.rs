@@ -4,6 +4,7 @@
 //! Invariant: a node is there as long as it has a name or somebody has it open.
 
 use super::errno::Errno;
+use crate::base::heap::TryGrow;
 use crate::storage::fat::LongName;
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
@@ -373,7 +374,7 @@ impl Tree {
         let Content::File(file) = &mut self.node_mut(id)?.content else {
             return Err(Errno::IsDirectory);
         };
-        if file.try_reserve(size.saturating_sub(old)).is_err() {
+        if file.try_grow(size.saturating_sub(old)).is_err() {
             self.used -= size - old;
             return Err(Errno::NoSpace);
         }

@@ -1,5 +1,6 @@
 //! CGI 1.1 (RFC 3875): requests become variables, output becomes a response.
 
+use crate::base::heap::TryGrow;
 use crate::limits::HTTP_HEADERS_MAX;
 use crate::net::http::{Problem, RequestHead, Status, unescape};
 use alloc::format;
@@ -113,7 +114,7 @@ pub fn response(output: &[u8], delivery: Delivery, date: &str) -> Result<Vec<u8>
         return Err("the Status header has no code from 200 to 599");
     };
     let mut response = Vec::new();
-    let reserved = response.try_reserve_exact(output.len() + ADDED_BYTES + 2 * headers.len());
+    let reserved = response.try_grow_exact(output.len() + ADDED_BYTES + 2 * headers.len());
     reserved.map_err(|_| "there is no memory for the response")?;
     let mut add = |parts: &[&[u8]]| parts.iter().for_each(|it| response.extend_from_slice(it));
     add(&[b"HTTP/1.1 ", code, b" ", reason.trim_ascii(), b"\r\n"]);

@@ -3,6 +3,7 @@
 //! Limits: `body_bytes_max`; `PATIENCE` for a whole request, and for each piece of a response.
 
 use super::cgi::{self, Delivery};
+use crate::base::heap::TryGrow;
 use crate::base::time::{Duration, Instant};
 use crate::net::http::{
     BAD_CHUNK, Chunked, Framing, Method, Problem, Status, find_end, parse_head,
@@ -120,7 +121,7 @@ impl Client {
         if self.bytes.len() + data > self.body_bytes_max {
             return Err(TOO_LARGE);
         }
-        self.bytes.try_reserve(data).map_err(|_| BUSY)?;
+        self.bytes.try_grow(data).map_err(|_| BUSY)?;
         self.bytes.extend_from_slice(&input[marks..][..data]);
         if is_complete {
             self.variables.push(cgi::content_length(self.bytes.len()));
