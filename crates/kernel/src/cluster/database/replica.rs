@@ -175,7 +175,8 @@ impl Replica {
     pub fn next_deadline(&self, now: Instant) -> Option<Instant> {
         let is_alone = self.is_leader() && self.raft.peers().next().is_none();
         let is_wanted = self.backup.as_ref().is_some_and(Backup::is_waiting);
-        match self.is_writing() || is_wanted {
+        let has_backlog = self.trouble.is_none() && self.raft.has_unapplied();
+        match self.is_writing() || is_wanted || has_backlog {
             true => Some(now),
             // Nobody waits for a sign of life.
             false if is_alone => None,

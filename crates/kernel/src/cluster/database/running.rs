@@ -127,6 +127,7 @@ impl Running {
         self.give_up(facts.now, server, spans);
         self.expire(facts);
         self.pass_orders(facts.now, cluster);
+        let slice_end = clients.slice_end();
         for _ in 0..ROUNDS {
             let node = facts.node(&self.replica.state);
             let mut serving = Serving {
@@ -151,7 +152,7 @@ impl Running {
             let (raft, writes) = (&self.replica.raft, &self.writes);
             let waits = |number| writes.is_waiting(number);
             self.tracks.step(facts.now, raft, waits, spans);
-            if !server.has_more() {
+            if !server.has_more() || clients.work >= slice_end {
                 break;
             }
         }
@@ -397,7 +398,8 @@ impl Running {
         (server, clients): (&mut Server, &mut Clients),
         spans: &mut Spans,
     ) {
-        loop {
+        let slice_end = clients.slice_end();
+        while clients.work < slice_end {
             let (replica, writes) = (&mut self.replica, &mut self.writes);
             let mut client = None;
             let step = replica.apply(clients, |label| {
@@ -429,7 +431,14 @@ impl Running {
         let raft = &self.replica.raft;
         let state_of = |ticket| raft.read_state(ticket);
         let node = facts.node(&self.replica.state);
+        let slice_end = clients.slice_end();
         for client in self.reads.take_ready(raft.applied(), state_of) {
+            if clients.work >= slice_end {
+                // It comes first in the next round, which the wake-up starts.
+                self.reads.add(client);
+                server.wake(client);
+                continue;
+            }
             let seed = self.prng.next_u64();
             server.answer(facts.now, client, spans, |session| {
                 session.read(&node, seed, clients)

@@ -1,7 +1,7 @@
 //! The clients of this node: Redis clients over TCP, and lines of the shell.
 //!
 //! A client is looked at only when something has happened to it, so idle ones cost nothing but their memory.
-//! Limits: TCP's connections.
+//! Limits: TCP's connections; `UNAUTHENTICATED_MAX` of them that have not authenticated.
 
 use super::reads::Reads;
 use super::sharding::Sharding;
@@ -10,17 +10,21 @@ use crate::base::histogram::Histogram;
 use crate::base::span::{Context, Open, Spans};
 use crate::base::time::Instant;
 use crate::cluster::store::clients::{ClientId, Clients};
-use crate::cluster::store::session::{Failure, Need, Node, Session};
+use crate::cluster::store::session::{Failure, Need, Node, Session, UNAUTHENTICATED_BYTES};
 use crate::net::stream::{StreamId, StreamState, Streams};
+use crate::security::offenders::household;
 use crate::subsystem::Reply;
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
-use core::net::SocketAddr;
+use core::cmp::Reverse;
+use core::net::{IpAddr, SocketAddr};
 
 pub const REDIS_PORT: u16 = 6379;
 /// New connections of one step, so that the old ones are heard as well.
 const ACCEPTS_A_STEP: usize = 256;
+/// Fewer on a small machine. A client that sends the password first never counts.
+const UNAUTHENTICATED_MAX: usize = 256;
 
 /// What a step of the clients needs around it.
 pub struct Serving<'a> {
@@ -40,6 +44,8 @@ pub struct Server {
     /// More newcomers wait than one step takes.
     is_crowded: bool,
     timers: BTreeSet<(Instant, ClientId)>,
+    /// Source and deadline of the connections that have not authenticated.
+    unauthenticated: BTreeMap<ClientId, (IpAddr, Instant)>,
     lines: u64,
     /// From when commands were understood until they were executed.
     pub latency: Histogram,
@@ -159,6 +165,7 @@ impl Server {
 
     /// Lets everybody go on who can.
     pub fn step(&mut self, streams: &mut dyn Streams, serving: &mut Serving<'_>) {
+        let slice_end = serving.clients.slice_end();
         for _ in 0..self.ready.len() {
             let Some(id) = self.ready.pop_front() else {
                 return;
@@ -167,21 +174,48 @@ impl Server {
                 continue;
             };
             visitor.is_ready = false;
-            let is_over = visitor.go_on(id, streams, serving);
+            let is_over = visitor.go_on(id, streams, serving, slice_end);
             let deadline = visitor.session.next_deadline();
             if visitor.deadline != deadline {
                 let before = core::mem::replace(&mut visitor.deadline, deadline);
                 before.map(|at| self.timers.remove(&(at, id)));
                 deadline.map(|at| self.timers.insert((at, id)));
             }
-            if is_over {
+            let source = visitor.session.peer.map(|peer| household(peer.ip()));
+            match source.zip(visitor.session.auth_deadline()) {
+                Some(entry) => self.unauthenticated.insert(id, entry),
+                None => self.unauthenticated.remove(&id),
+            };
+            if let Some(id) = is_over
+                .then_some(id)
+                .or_else(|| self.evict(serving.clients))
+            {
                 if let Some(shards) = &mut serving.sharding.shards {
                     shards.on_client_gone(id);
                 }
                 let now = serving.node.now;
                 self.leave(now, id, streams, (serving.clients, serving.spans));
             }
+            if serving.clients.work >= slice_end {
+                return self.wake(id);
+            }
         }
+    }
+
+    /// If too many connections have not authenticated, picks the oldest one of the source that has the most.
+    fn evict(&self, clients: &mut Clients) -> Option<ClientId> {
+        let slots = clients.memory_max / 4 / UNAUTHENTICATED_BYTES;
+        if self.unauthenticated.len() <= slots.clamp(16, UNAUTHENTICATED_MAX) {
+            return None;
+        }
+        clients.counters.dropped += 1;
+        let mut counts = BTreeMap::<IpAddr, usize>::new();
+        for (source, _) in self.unauthenticated.values() {
+            *counts.entry(*source).or_default() += 1;
+        }
+        let all = self.unauthenticated.iter();
+        all.max_by_key(|(_, (source, deadline))| (counts.get(source), Reverse(*deadline)))
+            .map(|(id, _)| *id)
     }
 
     fn leave(
@@ -194,6 +228,7 @@ impl Server {
         let Some(visitor) = self.visitors.remove(&id) else {
             return;
         };
+        self.unauthenticated.remove(&id);
         if let Some(at) = visitor.deadline {
             self.timers.remove(&(at, id));
         }
@@ -272,6 +307,7 @@ impl Visitor {
         id: ClientId,
         streams: &mut dyn Streams,
         serving: &mut Serving<'_>,
+        slice_end: usize,
     ) -> bool {
         loop {
             let taken = self.hear(streams, serving);
@@ -306,6 +342,9 @@ impl Visitor {
             let sent = self.talk(streams);
             if taken == 0 && sent == 0 && !is_refused {
                 return self.is_over(streams);
+            }
+            if serving.clients.work >= slice_end {
+                return false;
             }
         }
     }

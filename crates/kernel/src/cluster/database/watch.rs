@@ -4,6 +4,7 @@ use super::Database;
 use crate::base::fixed::Text;
 use crate::base::report::Report;
 use crate::base::time::Duration;
+use crate::cluster::store::budget::Budget;
 use crate::cluster::store::glob;
 use crate::cluster::store::state::State;
 use crate::storage::Storage;
@@ -63,6 +64,8 @@ impl Watches {
         if self.0.is_empty() {
             return;
         }
+        // A key that is too expensive to match is shown rather than missed.
+        let budget = Budget::default();
         state.tell_changes(&mut |key, item| {
             let (name, kind) = match key {
                 Some(key) => (
@@ -72,7 +75,9 @@ impl Watches {
                 None => ("*".into(), "all deleted or replaced"),
             };
             for watch in &mut self.0 {
-                let is_wanted = key.is_none_or(|key| glob::is_match(watch.pattern.as_bytes(), key));
+                let is_wanted = key.is_none_or(|key| {
+                    glob::is_match(watch.pattern.as_bytes(), key, &budget) != Ok(false)
+                });
                 if is_wanted && watch.seen.len() < watch.count {
                     watch.seen.push((Text::cut_from(&name), kind));
                 }

@@ -125,6 +125,11 @@ impl Raft {
         self.applied
     }
 
+    /// Whether committed entries wait to be applied.
+    pub const fn has_unapplied(&self) -> bool {
+        self.applied < self.commit
+    }
+
     /// Does its disk belong to no cluster yet? It may have voted for a founder.
     pub fn is_empty(&self) -> bool {
         self.window.last() == Position::default()

@@ -3,11 +3,15 @@
 //! It is no part of the replicated data. Publishing and pushing are entries of the log, which every node applies, so
 //! every node tells its own clients.
 
-use super::{STORE_CLIENTS_BYTES, glob};
+use super::budget::{BYTE_WORK, Budget, VISIT_WORK};
+use super::{STORE_CLIENTS_BYTES, STORE_OUTPUT_BYTES_MAX, STORE_WORK_BASE, STORE_WORK_SLICE, glob};
 use crate::security::offenders::Offenders;
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
+
+/// Bytes of a command and of a reply that every client may hold, however many there are.
+pub const SHORT_BYTES: usize = 1024;
 
 /// The integrator's number for a connection; never used twice.
 pub type ClientId = u64;
@@ -20,21 +24,23 @@ pub enum Event<'a> {
         pattern: Option<&'a [u8]>,
         channel: &'a [u8],
         payload: &'a [u8],
-        /// Whether there is memory for it; else the client has to go.
-        has_room: bool,
     },
+    /// The client has missed a message, for lack of memory or time, and must be disconnected.
+    Overflow,
     /// A key that the client waits for has elements.
     Ready,
 }
 
 impl Event<'_> {
     /// What it takes of a client's output, about.
-    pub const fn bytes(&self) -> usize {
+    pub fn bytes(&self) -> usize {
         match self {
             Self::Message {
-                channel, payload, ..
-            } => 64 + channel.len() + payload.len(),
-            Self::Ready => 0,
+                pattern,
+                channel,
+                payload,
+            } => 64 + pattern.map_or(0, <[u8]>::len) + channel.len() + payload.len(),
+            Self::Overflow | Self::Ready => 0,
         }
     }
 }
@@ -66,6 +72,12 @@ pub struct Clients {
     waiting: BTreeMap<Box<[u8]>, VecDeque<ClientId>>,
     messages: Vec<Message>,
     ready: Vec<ClientId>,
+    /// Subscribers that have missed a message.
+    overflowed: BTreeSet<ClientId>,
+    /// The work that each pattern may take for the current entry; set by its first message.
+    pattern_work_max: Option<usize>,
+    /// Units of work that the store has done on this node.
+    pub work: usize,
     /// Who has sent wrong passwords.
     pub offenders: Offenders,
     pub connected: u64,
@@ -89,6 +101,9 @@ impl Clients {
             waiting: BTreeMap::new(),
             messages: Vec::new(),
             ready: Vec::new(),
+            overflowed: BTreeSet::new(),
+            pattern_work_max: None,
+            work: 0,
             offenders: Offenders::default(),
             connected: 0,
             counters: Counters::default(),
@@ -102,35 +117,86 @@ impl Clients {
         self.memory_max.saturating_sub(self.memory)
     }
 
+    /// Bytes of replies to an entry. A write cannot be repeated, so these have a reserve above `memory_max`.
+    pub fn write_reply_bytes_max(&self) -> usize {
+        let limit = self.memory_max + self.memory_max / 4;
+        limit.saturating_sub(self.memory).max(SHORT_BYTES)
+    }
+
+    /// The value of `work` at which a loop that begins now has to yield.
+    pub const fn slice_end(&self) -> usize {
+        self.work + STORE_WORK_SLICE
+    }
+
     /// Hands out what has happened since the last call. Call it after every entry, before the next one.
     pub fn deliver(&mut self, tell: &mut dyn FnMut(ClientId, Event<'_>)) {
         for client in core::mem::take(&mut self.ready) {
             tell(client, Event::Ready);
         }
-        for Message { channel, payload } in core::mem::take(&mut self.messages) {
-            let direct = self.channels.of(&channel).map(|client| (None, client));
-            let matching = self.patterns.matching(&channel);
-            let matching = matching.map(|(pattern, client)| (Some(pattern), client));
-            for (pattern, client) in direct.chain(matching) {
-                let mut event = Event::Message {
+        let mut delivered = BTreeMap::<ClientId, usize>::new();
+        // `publish` has paid for matching the patterns that are left.
+        let paid = Budget::new(usize::MAX);
+        for Message { channel, payload } in &core::mem::take(&mut self.messages) {
+            let direct = self.channels.0.get_mut(channel).map(|topic| (None, topic));
+            let patterns = self.patterns.0.iter_mut();
+            let matching = patterns
+                .filter(|(pattern, _)| glob::is_match(pattern, channel, &paid) == Ok(true))
+                .map(|(pattern, topic)| (Some(&**pattern), topic));
+            for (pattern, topic) in direct.into_iter().chain(matching) {
+                let event = Event::Message {
                     pattern,
-                    channel: &channel,
-                    payload: &payload,
-                    has_room: true,
+                    channel,
+                    payload,
                 };
-                let bytes = event.bytes();
-                if let Event::Message { has_room, .. } = &mut event {
-                    *has_room = self.memory + bytes <= self.memory_max;
-                    self.memory += if *has_room { bytes } else { 0 };
-                }
-                tell(client, event);
+                // Each round takes memory or ends a subscription, which bounds the fan-out.
+                topic.clients.retain(|&client| {
+                    let bytes = delivered.entry(client).or_default();
+                    *bytes += event.bytes();
+                    let fits = *bytes <= 2 * STORE_OUTPUT_BYTES_MAX
+                        && self.memory + event.bytes() <= self.memory_max;
+                    if fits {
+                        self.memory += event.bytes();
+                        self.work += BYTE_WORK * event.bytes();
+                        tell(client, event);
+                    } else {
+                        self.overflowed.insert(client);
+                    }
+                    fits
+                });
+            }
+        }
+        for client in core::mem::take(&mut self.overflowed) {
+            self.counters.dropped += 1;
+            tell(client, Event::Overflow);
+        }
+        if self.pattern_work_max.take().is_some() {
+            for topic in self.patterns.0.values_mut() {
+                topic.work = 0;
             }
         }
     }
 
     /// Returns how many clients of this node get it.
+    ///
+    /// Subscriptions differ between nodes, so they must not fail the command. Instead, all patterns get an equal share
+    /// of work for each entry, and the subscribers of a pattern that exceeds it are disconnected.
     pub fn publish(&mut self, channel: &[u8], payload: &[u8]) -> usize {
-        let receivers = self.channels.of(channel).count() + self.patterns.matching(channel).count();
+        let share = STORE_WORK_BASE / self.patterns.0.len().max(1);
+        let work_max = *self.pattern_work_max.get_or_insert(share);
+        let mut receivers = self.channels.count(channel);
+        self.patterns.0.retain(|pattern, topic| {
+            let budget = Budget::new(work_max - topic.work);
+            budget.record(VISIT_WORK);
+            let result = glob::is_match(pattern, channel, &budget);
+            topic.work += budget.spent();
+            self.work += budget.spent();
+            match result {
+                Ok(true) => receivers += topic.clients.len(),
+                Ok(false) => {}
+                Err(_) => self.overflowed.extend(&topic.clients),
+            }
+            result.is_ok()
+        });
         if receivers > 0 {
             self.messages.push(Message {
                 channel: channel.into(),
@@ -182,15 +248,26 @@ fn place(database: u8, key: &[u8]) -> Box<[u8]> {
 
 /// Who listens to which channels, or patterns of them.
 #[derive(Default)]
-pub struct Subscribers(BTreeMap<Box<[u8]>, BTreeSet<ClientId>>);
+pub struct Subscribers(BTreeMap<Box<[u8]>, Topic>);
+
+#[derive(Default)]
+struct Topic {
+    clients: BTreeSet<ClientId>,
+    /// The work that matching this pattern has taken for the current entry.
+    work: usize,
+}
 
 impl Subscribers {
     pub fn add(&mut self, name: &[u8], client: ClientId) {
-        self.0.entry(name.into()).or_default().insert(client);
+        self.0
+            .entry(name.into())
+            .or_default()
+            .clients
+            .insert(client);
     }
 
     pub fn remove(&mut self, name: &[u8], client: ClientId) {
-        if let Some(clients) = self.0.get_mut(name) {
+        if let Some(Topic { clients, .. }) = self.0.get_mut(name) {
             clients.remove(&client);
             if clients.is_empty() {
                 self.0.remove(name);
@@ -198,16 +275,8 @@ impl Subscribers {
         }
     }
 
-    pub fn of(&self, name: &[u8]) -> impl Iterator<Item = ClientId> {
-        self.0.get(name).into_iter().flatten().copied()
-    }
-
-    fn matching(&self, channel: &[u8]) -> impl Iterator<Item = (&[u8], ClientId)> {
-        let matching = self
-            .0
-            .iter()
-            .filter(|(pattern, _)| glob::is_match(pattern, channel));
-        matching.flat_map(|(pattern, clients)| clients.iter().map(|client| (&**pattern, *client)))
+    pub fn count(&self, name: &[u8]) -> usize {
+        self.0.get(name).map_or(0, |topic| topic.clients.len())
     }
 
     pub fn names(&self) -> impl ExactSizeIterator<Item = &[u8]> {

@@ -19,7 +19,7 @@ use core::fmt;
 
 /// Raise it when a command is added or does something else than before, and say so there (`Command::since`): a node that
 /// does not know the version stops there, instead of deriving another state than the others.
-const VERSION: u8 = 4;
+const VERSION: u8 = 5;
 /// Of entries with nothing newer, so that older nodes can go on.
 const FIRST_VERSION: u8 = 1;
 pub(super) const HEADER_BYTES: usize = 28;
@@ -293,6 +293,10 @@ impl Draft {
 
     pub fn bytes(&self) -> &[u8] {
         &self.bytes
+    }
+
+    pub const fn allocated_bytes(&self) -> usize {
+        self.bytes.capacity() + self.part.capacity()
     }
 
     pub const fn len(&self) -> usize {

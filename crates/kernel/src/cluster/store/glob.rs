@@ -2,7 +2,9 @@
 //!
 //! `*`, `?`, `[a-z]`, `[^a]`, and `\x` for x itself.
 
+use super::budget::{Budget, VISIT_WORK};
 use super::refusal::Refusal;
+use alloc::vec::Vec;
 
 /// Of a pattern and of a channel; with longer ones, a client could keep a node busy.
 pub const PATTERN_BYTES_MAX: usize = 256;
@@ -16,25 +18,32 @@ pub const fn check(pattern: &[u8]) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// Takes at most the product of both lengths in steps, whatever the pattern is.
-pub fn is_match(mut pattern: &[u8], mut text: &[u8]) -> bool {
+/// Work for each byte of the pattern that is compared.
+const STEP_WORK: usize = 4;
+
+/// Takes up to the product of both lengths in steps, and charges each of them.
+pub fn is_match(mut pattern: &[u8], mut text: &[u8], budget: &Budget) -> Result<bool, Refusal> {
     // Behind the last star, and the rest of the text that was tried with it.
     let mut retry = None;
     loop {
+        budget.charge(STEP_WORK)?;
         if let Some(behind) = pattern.strip_prefix(b"*") {
+            if behind.is_empty() {
+                return Ok(true);
+            }
             pattern = behind;
             retry = Some((behind, text));
             continue;
         }
         let Some((&byte, rest)) = text.split_first() else {
-            return pattern.is_empty();
+            return Ok(pattern.is_empty());
         };
-        if let Some(behind) = match_one(pattern, byte) {
+        if let Some(behind) = match_one(pattern, byte, budget) {
             (pattern, text) = (behind, rest);
             continue;
         }
         let Some((behind, [_, later @ ..])) = retry else {
-            return false;
+            return Ok(false);
         };
         (pattern, text) = (behind, later);
         retry = Some((behind, later));
@@ -42,14 +51,33 @@ pub fn is_match(mut pattern: &[u8], mut text: &[u8]) -> bool {
 }
 
 /// What follows the first element of the pattern, if `byte` matches that.
-fn match_one(pattern: &[u8], byte: u8) -> Option<&[u8]> {
+fn match_one<'a>(pattern: &'a [u8], byte: u8, budget: &Budget) -> Option<&'a [u8]> {
     let (is_match, behind) = match pattern {
         [b'?', behind @ ..] => (true, behind),
-        [b'[', class @ ..] => match_class(class, byte),
+        [b'[', class @ ..] => {
+            let (is_match, behind) = match_class(class, byte);
+            budget.record(STEP_WORK * (class.len() - behind.len()));
+            (is_match, behind)
+        }
         [b'\\', literal, behind @ ..] | [literal, behind @ ..] => (*literal == byte, behind),
         [] => return None,
     };
     is_match.then_some(behind)
+}
+
+/// Returns the names that match.
+pub fn filter<'a>(
+    pattern: &[u8],
+    names: impl Iterator<Item = &'a [u8]>,
+    budget: &Budget,
+) -> Result<Vec<&'a [u8]>, Refusal> {
+    check(pattern)?;
+    let mut matching = Vec::new();
+    for name in names {
+        budget.charge(VISIT_WORK)?;
+        matching.extend(is_match(pattern, name, budget)?.then_some(name));
+    }
+    Ok(matching)
 }
 
 /// Like Redis, a class without its end reaches to the end of the pattern.

@@ -5,6 +5,7 @@
 //! to a channel, and who waits for a list. `commands` is the one table of commands. None of them does I/O.
 
 pub mod arguments;
+pub mod budget;
 pub mod clients;
 pub mod commands;
 mod decimal;
@@ -44,6 +45,12 @@ limits! {
     STORE_GATHERED_BYTES_MAX = 2 * STORE_STRING_BYTES_MAX;
     /// Channels and patterns of one subscriber.
     STORE_SUBSCRIPTIONS_MAX = 4096;
+    /// Units of work of a command or transaction in an empty store: about a quarter of a second.
+    STORE_WORK_BASE = 1 << 28;
+    /// The same in the largest store, well below the watchdog's timeout.
+    STORE_WORK_MAX = 1 << 31;
+    /// Units of work after which the store yields to other clients and to the rest of the kernel.
+    STORE_WORK_SLICE = 1 << 25;
     /// Expired keys that are deleted with each entry, so that no entry takes long.
     STORE_EXPIRED_AN_ENTRY = 64;
     /// Keys of a cleared database whose memory is freed with each entry, for the same reason.

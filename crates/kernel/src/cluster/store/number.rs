@@ -8,7 +8,8 @@ pub fn integer(word: &[u8]) -> Result<i64, Refusal> {
     let digits = word.strip_prefix(b"-").unwrap_or(word);
     let is_canonical = match digits {
         [b'0'] => digits.len() == word.len(),
-        [first, ..] => (b'1'..=b'9').contains(first),
+        // The word may be a stored string of any length.
+        [first, ..] => digits.len() < 20 && (b'1'..=b'9').contains(first),
         [] => false,
     };
     let text = core::str::from_utf8(word).ok().filter(|_| is_canonical);

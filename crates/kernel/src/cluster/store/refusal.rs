@@ -23,6 +23,10 @@ pub enum Refusal {
     LongString,
     /// What came before in this transaction took too long already.
     LongTransaction,
+    /// The entry's `Budget` does not cover the command.
+    TooMuchWork,
+    /// The command was executed, but this node cannot buffer its reply.
+    ReplyDropped,
     /// Parts of a long command had to make room for others.
     Interrupted,
     /// It cannot stand between `MULTI` and `EXEC`.
@@ -52,6 +56,12 @@ impl Refusal {
             Self::LongString => "ERR string exceeds maximum allowed size (proto-max-bulk-len)",
             Self::LongTransaction => {
                 "ERR the transaction takes too long; this command was not executed"
+            }
+            Self::TooMuchWork => {
+                "ERR too much work for one command or transaction; this command was not executed"
+            }
+            Self::ReplyDropped => {
+                "UNKNOWN The command was executed, but there is no memory for its reply"
             }
             Self::Interrupted => "ERR too many long commands at once; try again",
             Self::NotInTransaction => "ERR Command not allowed inside a transaction",

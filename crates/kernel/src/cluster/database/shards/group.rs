@@ -6,6 +6,7 @@ use super::{Label, Message, Replica};
 use crate::base::time::{Duration, Instant};
 use crate::cluster::database::message::LABEL_BYTES;
 use crate::cluster::raft::{ReadState, ReadTicket, Refusal};
+use crate::cluster::store::clients::Clients;
 use crate::cluster::store::entry::{self, Stamp};
 use crate::cluster::store::sharding::{Blob, Operation, ShardId};
 use crate::storage::log::Lsn;
@@ -39,6 +40,8 @@ pub struct Group {
 
 #[derive(Default)]
 pub struct Service {
+    /// Reads are ready, but the last step had no time for them.
+    has_backlog: bool,
     writes: VecDeque<Vec<u8>>,
     reads: VecDeque<(Option<ReadTicket>, Vec<u8>)>,
     bytes: usize,
@@ -69,6 +72,9 @@ impl Group {
     }
 
     pub fn next_deadline(&self, now: Instant) -> Option<Instant> {
+        if self.service.has_backlog {
+            return Some(now);
+        }
         let replica = self.replica.as_ref()?;
         let at = replica.next_deadline(now)?;
         Some(if replica.is_leader() && at > now {
@@ -104,6 +110,7 @@ impl Service {
         (shard, replica): (ShardId, &mut Replica),
         stamp: &mut dyn FnMut() -> Stamp,
         post: &mut Post,
+        (clients, slice_end): (&mut Clients, usize),
     ) {
         for (label, answer) in core::mem::take(&mut replica.answers) {
             post.answer(now, (shard, label), &answer, false);
@@ -125,16 +132,18 @@ impl Service {
             self.writes.pop_front();
         }
         let mut shared = None;
+        self.has_backlog = false;
         self.reads.retain_mut(|(ticket, entry)| {
             *ticket = ticket.or_else(|| *shared.get_or_insert_with(|| raft.read(now).ok()));
             let state = ticket.map_or(ReadState::Void, |it| raft.read_state(it));
-            if state == ReadState::Waiting {
+            self.has_backlog |= state == ReadState::Ready && clients.work >= slice_end;
+            if state == ReadState::Waiting || self.has_backlog {
                 return true;
             }
             if state == ReadState::Ready
                 && let Ok((label, entry)) = Label::split(entry)
-                && let Ok(answer) =
-                    Operation::parse(entry).and_then(|it| replica.state.query(&it, stamp()))
+                && let Ok(answer) = Operation::parse(entry)
+                    .and_then(|it| replica.state.query(&it, stamp(), clients))
             {
                 self.reads_answered += 1;
                 post.answer(now, (shard, label), &answer, true);

@@ -322,10 +322,11 @@ impl Shards {
         self.link.hub().now = now;
         self.follow_directory(moment, first);
         let mut has_won = false;
+        let slice_end = clients.slice_end();
         for (shard, group) in &mut self.groups {
             if let Some(replica) = &mut group.replica {
                 replica.raft.step(now, moment.durable);
-                while replica.apply(clients, |_| None).is_some() {}
+                while clients.work < slice_end && replica.apply(clients, |_| None).is_some() {}
             }
             let replica = group.replica.as_deref().unwrap_or(first);
             if let Some(leader) = replica.raft.leader_node() {
@@ -339,12 +340,13 @@ impl Shards {
         if now >= self.tend_at || has_won {
             self.tend(moment, first, has_won);
         }
+        let slice_end = clients.slice_end();
         for round in 0..ROUNDS {
             self.deliver_own(now);
             self.run_tasks();
             self.link.hub().send_calls(&mut self.post);
             if self.deliver_own(now) || round == 0 {
-                self.serve(moment, first);
+                self.serve(moment, first, clients, slice_end);
             }
             if self.post.own.is_empty() {
                 break;
@@ -375,7 +377,13 @@ impl Shards {
         }
     }
 
-    fn serve(&mut self, moment: Moment, first: &mut Replica) {
+    fn serve(
+        &mut self,
+        moment: Moment,
+        first: &mut Replica,
+        clients: &mut Clients,
+        slice_end: usize,
+    ) {
         let mut used: u64 = self.groups.values().map(|it| it.bytes).sum();
         for (shard, group) in &mut self.groups {
             let replica = group.replica.as_deref_mut().unwrap_or(first);
@@ -390,9 +398,13 @@ impl Shards {
                 seed: self.prng.next_u64(),
                 quota,
             };
-            group
-                .service
-                .step(moment.now, (*shard, replica), &mut stamp, &mut self.post);
+            group.service.step(
+                moment.now,
+                (*shard, replica),
+                &mut stamp,
+                &mut self.post,
+                (clients, slice_end),
+            );
         }
     }
 

@@ -7,9 +7,8 @@ use crate::cluster::store::refusal::Refusal;
 use crate::cluster::store::resp::Reply;
 use crate::cluster::store::state::Writing;
 
-pub const ROWS: &[Command] = &[write("rayos.restore", -3, NO_KEY, restore)
-    .since(3)
-    .note("is what `kv restore` sends")];
+pub const ROWS: &[Command] =
+    &[write("rayos.restore", -3, NO_KEY, restore).note("is what `kv restore` sends")];
 
 /// Name of the backup, where the piece begins, and the piece; without one, that was all.
 fn restore(

@@ -36,7 +36,6 @@ pub const ROWS: &[Command] = &[
     read("hrandfield", -2, KEY, random).visits(),
     read("hscan", -3, KEY, scan),
     write("rayos.hswap", -3, KEY, swap)
-        .since(4)
         .note("changes the catalog of distributed storage; not for clients"),
 ];
 
@@ -217,6 +216,7 @@ fn add_float(
     float(words.at(3))?;
     let old = value(&to.reading(), words)?.unwrap_or(b"0");
     let sum = add_floats(
+        to.budget,
         old,
         words.at(3),
         Refusal::Other("ERR hash value is not a float"),
@@ -248,29 +248,27 @@ fn random(from: &Reading<'_>, words: Arguments<'_>, reply: &mut Reply<'_>) -> Re
             reply.array(count)
         }
     };
-    draw(
-        hash,
-        count,
-        from.seed,
-        reply,
-        begin,
-        |field, value, reply| {
-            if has_values {
-                reply.pair();
-            }
-            reply.bulk(field);
-            if has_values {
-                reply.bulk(value);
-            }
-        },
-    )
+    draw(hash, count, from, reply, begin, |field, value, reply| {
+        if has_values {
+            reply.pair();
+        }
+        reply.bulk(field);
+        if has_values {
+            reply.bulk(value);
+        }
+    })
 }
 
 fn scan(from: &Reading<'_>, words: Arguments<'_>, reply: &mut Reply<'_>) -> Result<(), Refusal> {
     let table = from.get::<Hash>(words.at(1))?;
-    Scan::parse(words.after(2), table.is_none(), false)?.run(table, reply, |field, value, reply| {
-        reply.bulk(field);
-        reply.bulk(value);
-        2
-    })
+    Scan::parse(words.after(2), table.is_none(), false)?.run(
+        from,
+        table,
+        reply,
+        |field, value, reply| {
+            reply.bulk(field);
+            reply.bulk(value);
+            2
+        },
+    )
 }

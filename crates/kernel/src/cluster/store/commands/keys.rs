@@ -90,28 +90,26 @@ fn kind(from: &Reading<'_>, words: Arguments<'_>, reply: &mut Reply<'_>) -> Resu
 }
 
 fn rename(to: &mut Writing<'_>, from: &[u8], name: &[u8]) -> Result<(), Refusal> {
+    if name.len() > from.len() && to.contains(from) {
+        to.check_hard_quota((name.len() - from.len()) as u64)?;
+    }
     let item = to.remove(from).ok_or(Refusal::NoSuchKey)?;
     to.put(name, item.value, item.expires);
     Ok(())
 }
 
 fn keys(from: &Reading<'_>, words: Arguments<'_>, reply: &mut Reply<'_>) -> Result<(), Refusal> {
-    glob::check(words.at(1))?;
-    reply.array_of(|reply| {
-        let live = from
-            .keys
-            .items()
-            .iter()
-            .filter(|(name, item)| from.is_listed(name, item));
-        let matching = live.filter(|(name, _)| glob::is_match(words.at(1), name));
-        matching.map(|(name, _)| reply.bulk(name)).count()
-    });
+    let items = from.keys.items().iter();
+    let live = items.filter(|(name, item)| from.is_listed(name, item));
+    let names = glob::filter(words.at(1), live.map(|(name, _)| name), from.budget)?;
+    reply.array(names.len());
+    names.iter().for_each(|name| reply.bulk(name));
     Ok(())
 }
 
 fn scan(from: &Reading<'_>, words: Arguments<'_>, reply: &mut Reply<'_>) -> Result<(), Refusal> {
     let scan = Scan::parse(words.after(1), false, true)?;
-    scan.run(Some(from.keys.items()), reply, |name, item, reply| {
+    scan.run(from, Some(from.keys.items()), reply, |name, item, reply| {
         let is_wanted = scan.kind.is_none_or(|kind| is(kind, item.value.kind()));
         if !from.is_listed(name, item) || !is_wanted {
             return 0;
@@ -125,7 +123,10 @@ fn random(from: &Reading<'_>, _: Arguments<'_>, reply: &mut Reply<'_>) -> Result
     /// Expired keys are soon deleted, so a live one is found long before.
     const TRIES: usize = 100;
     let mut prng = Prng::new(from.seed);
-    let mut picks = (0..TRIES).filter_map(|_| from.keys.items().pick(&mut prng));
+    let mut picks = (0..TRIES).filter_map(|_| {
+        from.budget.record(from.keys.items().pick_work());
+        from.keys.items().pick(&mut prng)
+    });
     let live = picks
         .find(|(name, item)| from.is_listed(name, item))
         .map(|(name, _)| name.to_vec());

@@ -2,6 +2,7 @@
 
 use super::{Command, KEY, Keys, TWO_KEYS, fitting, grow, is, positive, read, timeout, write};
 use crate::cluster::store::arguments::Arguments;
+use crate::cluster::store::budget::VISIT_WORK;
 use crate::cluster::store::number::{integer, span};
 use crate::cluster::store::refusal::Refusal;
 use crate::cluster::store::resp::Reply;
@@ -92,6 +93,24 @@ fn place(list: &List, index: i64) -> Option<usize> {
     usize::try_from(place)
         .ok()
         .filter(|place| *place < list.len())
+}
+
+/// Pays for comparing up to `count` elements of a list with `element`.
+fn charge_search(
+    from: &Reading<'_>,
+    key: &[u8],
+    element: &[u8],
+    count: usize,
+) -> Result<(), Refusal> {
+    /// Bytes that one unit of work compares.
+    const COMPARED_BYTES: usize = 8;
+    let Ok(Some(list)) = from.get::<List>(key) else {
+        return Ok(());
+    };
+    let count = count.min(list.len());
+    let bytes = list.bytes().min(count * element.len());
+    from.budget
+        .charge(VISIT_WORK * count + bytes / COMPARED_BYTES)
 }
 
 fn push(
@@ -279,6 +298,7 @@ fn insert(
         _ => return Err(Refusal::Syntax),
     };
     let list = to.get::<List>(words.at(1))?;
+    charge_search(&to.reading(), words.at(1), words.at(3), usize::MAX)?;
     let pivot = list.map(|list| list.iter().position(|element| element == words.at(3)));
     match pivot {
         None => reply.integer(0),
@@ -300,6 +320,7 @@ fn remove(
     reply: &mut Reply<'_>,
 ) -> Result<(), Refusal> {
     let (count, element) = (integer(words.at(2))?, words.at(3));
+    charge_search(&to.reading(), words.at(1), element, usize::MAX)?;
     let removed = to.change(words.at(1), |list: &mut List| {
         let all = list.iter().filter(|other| *other == element).count() as u64;
         let wanted = if count == 0 {
@@ -365,6 +386,7 @@ fn position(
     let list = from.get::<List>(words.at(1))?;
     let length = list.map_or(0, List::len);
     let longest = if longest == 0 { length } else { longest };
+    charge_search(from, words.at(1), words.at(2), longest)?;
     let wanted = count.map_or(1, |count| if count == 0 { length } else { count });
     let places = (0..length).map(|place| if rank < 0 { length - 1 - place } else { place });
     let is_match = |place: &usize| list.and_then(|list| list.get(*place)) == Some(words.at(2));

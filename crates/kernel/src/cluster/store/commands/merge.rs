@@ -5,6 +5,7 @@
 use super::sets::Rule;
 use super::{Command, Keys, grow, is, read};
 use crate::cluster::store::arguments::Arguments;
+use crate::cluster::store::budget::TREE_WORK;
 use crate::cluster::store::number::float;
 use crate::cluster::store::refusal::Refusal;
 use crate::cluster::store::resp::Reply;
@@ -84,15 +85,21 @@ struct Merge<'a> {
 
 impl<'a> Merge<'a> {
     fn of(from: &Reading<'a>, keys: Arguments<'_>) -> Result<Self, Refusal> {
-        let source = |key| match from.item(key).map(|item| &item.value) {
-            Some(Value::Sorted(_) | Value::Set(_)) | None => {
-                Ok(from.item(key).map(|item| &item.value))
-            }
-            Some(_) => Err(Refusal::WrongType),
-        };
+        let (mut sources, mut bytes) = (Vec::with_capacity(keys.len()), 0);
+        for key in keys {
+            let source = from.item(key).map(|item| &item.value);
+            bytes += match source {
+                Some(Value::Sorted(sorted)) => sorted.scores().bytes(),
+                Some(Value::Set(set)) => set.bytes(),
+                Some(_) => return Err(Refusal::WrongType),
+                None => 0,
+            };
+            sources.push(source);
+        }
+        from.budget.charge(TREE_WORK * bytes)?;
         Ok(Self {
             weights: alloc::vec![1.0; keys.len()],
-            sources: keys.map(source).collect::<Result<_, _>>()?,
+            sources,
             aggregate: Aggregate::Sum,
             has_scores: false,
         })
@@ -209,9 +216,11 @@ fn store(
             .sum(),
     )?;
     let mut result = Sorted::default();
+    let mut editor = result.edit(members.len(), to.budget)?;
     for (member, score) in members {
-        result.insert(member, score);
+        editor.set(member, Some(score));
     }
+    drop(editor);
     reply.count(result.len());
     to.put(words.at(1), result.into_value(), Item::NEVER);
     Ok(())

@@ -17,6 +17,7 @@ mod strings;
 
 use super::STORE_REPLY_BYTES_MAX;
 use super::arguments::Arguments;
+use super::budget::BOUNDED_VERSION;
 use super::clients::Clients;
 use super::number::integer;
 use super::refusal::Refusal;
@@ -60,6 +61,8 @@ pub struct Waiting {
 }
 
 /// How long a command takes, by the elements of its keys.
+///
+/// This estimate decides where pipelines are cut, also in existing logs. It is not a bound; `Budget` is.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Work {
     /// Hardly longer for long values; what is replied counts anyway.
@@ -100,7 +103,7 @@ const fn command(name: &'static str, arity: i8, keys: Keys, run: Run) -> Command
         may_grow: false,
         waits: None,
         work: Work::Constant,
-        since: 1,
+        since: BOUNDED_VERSION,
         note: "",
     }
 }
@@ -128,10 +131,6 @@ pub(super) const fn talk(name: &'static str, arity: i8, run: Talk) -> Command {
 impl Command {
     pub(super) const fn note(self, note: &'static str) -> Self {
         Self { note, ..self }
-    }
-
-    const fn since(self, since: u8) -> Self {
-        Self { since, ..self }
     }
 
     pub(super) const fn on(self, keys: Keys) -> Self {

@@ -4,6 +4,7 @@
 
 use super::{Command, KEY, TWO_KEYS, grow, is, read, write};
 use crate::cluster::store::arguments::Arguments;
+use crate::cluster::store::budget::TREE_WORK;
 use crate::cluster::store::number::{float, integer, span};
 use crate::cluster::store::refusal::Refusal;
 use crate::cluster::store::resp::Reply;
@@ -287,7 +288,9 @@ fn store(to: &mut Writing<'_>, words: Arguments<'_>, reply: &mut Reply<'_>) -> R
     if let Some(sorted) = to.get::<Sorted>(words.at(2))? {
         let places = selection.places(sorted);
         let members = sorted.range(places.clone());
-        to.check_room(members.map(|(member, _)| Sorted::weight_of(member)).sum())?;
+        let bytes = members.map(|(member, _)| Sorted::weight_of(member)).sum();
+        to.check_room(bytes)?;
+        to.budget.charge(TREE_WORK * bytes)?;
         for (member, score) in sorted.range(places) {
             result.insert(member, score);
         }

@@ -3,10 +3,12 @@
 use super::is;
 use crate::base::prng::Prng;
 use crate::cluster::store::arguments::Arguments;
+use crate::cluster::store::budget::VISIT_WORK;
 use crate::cluster::store::glob;
 use crate::cluster::store::number::integer;
 use crate::cluster::store::refusal::Refusal;
 use crate::cluster::store::resp::Reply;
+use crate::cluster::store::state::Reading;
 use crate::cluster::store::state::table::{Table, Weight};
 use alloc::vec::Vec;
 
@@ -17,7 +19,7 @@ const COUNT_MAX: usize = 10_000;
 pub struct Scan<'a> {
     cursor: u64,
     count: usize,
-    pattern: Option<&'a [u8]>,
+    pattern: &'a [u8],
     /// `SCAN` only.
     pub kind: Option<&'a [u8]>,
 }
@@ -34,7 +36,7 @@ impl<'a> Scan<'a> {
         let mut scan = Self {
             cursor: cursor.ok_or(Refusal::Other("ERR invalid cursor"))?,
             count: 10,
-            pattern: None,
+            pattern: b"*",
             kind: None,
         };
         while let Some(option) = words.next().filter(|_| !is_empty) {
@@ -45,7 +47,7 @@ impl<'a> Scan<'a> {
                 scan.count = count.min(COUNT_MAX);
             } else if is(option, "match") {
                 glob::check(value)?;
-                scan.pattern = Some(value);
+                scan.pattern = value;
             } else if is(option, "type") && has_kind {
                 scan.kind = Some(value);
             } else {
@@ -58,21 +60,23 @@ impl<'a> Scan<'a> {
     /// Replies with the next cursor and what `write` writes of each entry: it returns the number of elements.
     pub fn run<V: Weight>(
         &self,
+        from: &Reading<'_>,
         table: Option<&Table<V>>,
         reply: &mut Reply<'_>,
         mut write: impl FnMut(&[u8], &V, &mut Reply<'_>) -> usize,
     ) -> Result<(), Refusal> {
-        let mut found = Vec::new();
+        let (mut visited, mut found) = (Vec::new(), Vec::new());
         let next = table.map_or(0, |table| {
             table.scan(self.cursor, self.count, &mut |name, value| {
-                if self
-                    .pattern
-                    .is_none_or(|pattern| glob::is_match(pattern, name))
-                {
-                    found.push((name, value));
-                }
+                visited.push((name, value))
             })
         });
+        from.budget.record(VISIT_WORK * visited.len());
+        for (name, value) in visited {
+            if glob::is_match(self.pattern, name, from.budget)? {
+                found.push((name, value));
+            }
+        }
         reply.array(2);
         reply.bulk_text(&next);
         reply.array_of(|reply| {
@@ -89,12 +93,12 @@ impl<'a> Scan<'a> {
 pub fn draw<V: Weight>(
     table: Option<&Table<V>>,
     count: i64,
-    seed: u64,
+    from: &Reading<'_>,
     reply: &mut Reply<'_>,
     begin: impl FnOnce(&mut Reply<'_>, usize),
     mut write: impl FnMut(&[u8], &V, &mut Reply<'_>),
 ) -> Result<(), Refusal> {
-    let mut prng = Prng::new(seed);
+    let mut prng = Prng::new(from.seed);
     let Some(table) = table else {
         reply.array(0);
         return Ok(());
@@ -110,6 +114,7 @@ pub fn draw<V: Weight>(
     if wanted > COUNT_MAX {
         return Err(Refusal::Other("ERR value is out of range"));
     }
+    from.budget.charge(wanted * table.pick_work())?;
     begin(reply, wanted);
     for _ in 0..wanted {
         if let Some((name, value)) = table.pick(&mut prng) {

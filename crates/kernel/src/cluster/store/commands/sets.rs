@@ -4,6 +4,7 @@ use super::scan::{Scan, draw};
 use super::{ALL_KEYS, Command, KEY, Keys, TWO_KEYS, fitting, grow, positive, read, write};
 use crate::base::prng::Prng;
 use crate::cluster::store::arguments::Arguments;
+use crate::cluster::store::budget::TREE_WORK;
 use crate::cluster::store::number::integer;
 use crate::cluster::store::refusal::Refusal;
 use crate::cluster::store::resp::Reply;
@@ -68,6 +69,7 @@ pub const ROWS: &[Command] = &[
     read("sscan", -3, KEY, |from, words, reply| {
         let table = from.get::<Set>(words.at(1))?;
         Scan::parse(words.after(2), table.is_none(), false)?.run(
+            from,
             table,
             reply,
             |member, (), reply| {
@@ -100,17 +102,23 @@ fn members<'a>(
             .flat_map(Set::iter)
             .map(|(member, ())| member)
     };
-    // Whatever comes twice takes memory once.
+    let bytes = |set: &Option<&Set>| set.map_or(0, Set::bytes);
+    let smallest = sets.iter().min_by_key(|set| set.map_or(0, Set::len));
+    let visited_bytes = match rule {
+        Rule::Intersection => smallest.map_or(0, bytes) * sets.len(),
+        Rule::Union | Rule::Difference => sets.iter().map(bytes).sum(),
+    };
+    from.budget.charge(TREE_WORK * visited_bytes)?;
     let all = |sets: &[Option<&'a Set>]| {
-        sets.iter()
-            .flat_map(|set| of(*set))
-            .collect::<BTreeSet<_>>()
+        // `collect` would buffer all duplicates before it removes them.
+        let mut all = BTreeSet::new();
+        all.extend(sets.iter().flat_map(|set| of(*set)));
+        all
     };
     Ok(match rule {
         Rule::Union => all(&sets).into_iter().collect(),
         Rule::Intersection => {
             let contains = |set: &Option<&Set>, member| set.is_some_and(|set| set.contains(member));
-            let smallest = sets.iter().min_by_key(|set| set.map_or(0, Set::len));
             let candidates = smallest.into_iter().flat_map(|set| of(*set));
             candidates
                 .filter(|member| sets.iter().all(|set| contains(set, member)))
@@ -247,7 +255,7 @@ fn random(from: &Reading<'_>, words: Arguments<'_>, reply: &mut Reply<'_>) -> Re
             draw(
                 set,
                 count,
-                from.seed,
+                from,
                 reply,
                 |reply, count| reply.array(count),
                 |member, (), reply| reply.bulk(member),

@@ -33,10 +33,12 @@ pub const ROWS: &[Command] = &[
     })
     .moves(),
     write("zrem", -3, KEY, |to, words, reply| {
+        let budget = to.budget;
         let removed = to.change(words.at(1), |sorted: &mut Sorted| {
+            let mut editor = sorted.edit(words.len() - 2, budget)?;
             Ok(words
                 .after(2)
-                .filter(|member| sorted.remove(member).is_some())
+                .filter(|member| editor.set(member, None).is_some())
                 .count())
         });
         reply.count(removed?);
@@ -86,6 +88,7 @@ pub const ROWS: &[Command] = &[
     read("zscan", -3, KEY, |from, words, reply| {
         let table = from.get::<Sorted>(words.at(1))?.map(Sorted::scores);
         Scan::parse(words.after(2), table.is_none(), false)?.run(
+            from,
             table,
             reply,
             |member, score, reply| {
@@ -207,12 +210,14 @@ fn add(to: &mut Writing<'_>, words: Arguments<'_>, reply: &mut Reply<'_>) -> Res
         }
         return Ok(());
     }
+    let budget = to.budget;
     let changed = to.change(words.at(1), |sorted: &mut Sorted| {
+        let mut editor = sorted.edit(pairs.len() / 2, budget)?;
         let mut changed = 0;
         while let (Some(score), Some(member)) = (pairs.next(), pairs.next()) {
-            let old = sorted.score(member);
+            let old = editor.score(member);
             if let Some(score) = conditions.apply(old, float(score)?)? {
-                sorted.insert(member, score);
+                editor.set(member, Some(score));
                 changed +=
                     usize::from(old.is_none() || conditions.counts_changes && old != Some(score));
             }
@@ -375,20 +380,13 @@ fn random(from: &Reading<'_>, words: Arguments<'_>, reply: &mut Reply<'_>) -> Re
             reply.array(count)
         }
     };
-    draw(
-        scores,
-        count,
-        from.seed,
-        reply,
-        begin,
-        |member, score, reply| {
-            if has_scores {
-                reply.pair();
-            }
-            reply.bulk(member);
-            if has_scores {
-                reply.double(*score);
-            }
-        },
-    )
+    draw(scores, count, from, reply, begin, |member, score, reply| {
+        if has_scores {
+            reply.pair();
+        }
+        reply.bulk(member);
+        if has_scores {
+            reply.double(*score);
+        }
+    })
 }

@@ -4,6 +4,7 @@ use super::expiry::{MILLISECONDS, SECONDS, Unit};
 use super::{ALL_KEYS, Command, KEY, Keys, grow, is, read, write};
 use crate::cluster::store::STORE_STRING_BYTES_MAX;
 use crate::cluster::store::arguments::Arguments;
+use crate::cluster::store::budget::{BYTE_WORK, Budget};
 use crate::cluster::store::decimal;
 use crate::cluster::store::number::{Shortest, float, integer, span};
 use crate::cluster::store::refusal::Refusal;
@@ -334,14 +335,20 @@ fn add_float(
     reply: &mut Reply<'_>,
 ) -> Result<(), Refusal> {
     let old = to.get::<Bytes>(words.at(1))?.map_or(&b"0"[..], Bytes::get);
-    let sum = add_floats(old, words.at(2), Refusal::NotFloat)?;
+    let sum = add_floats(to.budget, old, words.at(2), Refusal::NotFloat)?;
     replace(to, words.at(1), &sum)?;
     reply.bulk(&sum);
     Ok(())
 }
 
 /// The sum of two numbers as text; `invalid` is said if `old` is none.
-pub fn add_floats(old: &[u8], amount: &[u8], invalid: Refusal) -> Result<Vec<u8>, Refusal> {
+pub fn add_floats(
+    budget: &Budget,
+    old: &[u8],
+    amount: &[u8],
+    invalid: Refusal,
+) -> Result<Vec<u8>, Refusal> {
+    budget.charge(BYTE_WORK * old.len())?;
     let sum = float(amount)? + float(old).map_err(|_| invalid)?;
     if !sum.is_finite() {
         return Err(Refusal::Other(

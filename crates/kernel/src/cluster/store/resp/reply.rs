@@ -1,19 +1,21 @@
 //! Writes replies, for clients of either protocol.
 
 use super::Protocol;
-use crate::cluster::store::STORE_REPLY_BYTES_MAX;
 use crate::cluster::store::number::Shortest;
 use crate::cluster::store::refusal::Refusal;
+use crate::cluster::store::{STORE_OUTPUT_BYTES_MAX, STORE_REPLY_BYTES_MAX};
 use alloc::vec::Vec;
 use core::fmt;
 
 /// What each element counts beside its bytes.
 const ELEMENT_WEIGHT: usize = 8;
 
+/// A reply of this size is never dropped: the error would be no shorter.
+const SHORT_BYTES: usize = 80;
+
 /// Where a command's reply begins.
 #[derive(Clone, Copy)]
 pub struct Mark {
-    length: usize,
     weight: usize,
 }
 
@@ -27,6 +29,11 @@ pub struct Reply<'a> {
     limit: usize,
     /// The weight that the reply to one command may have.
     bytes_max: usize,
+    /// The length that `out` may reach. It depends on the node, so it must not affect `weight`.
+    buffer_max: usize,
+    /// Where the current command's reply begins in `out`, and whether it has exceeded `buffer_max`.
+    start: usize,
+    is_dropped: bool,
 }
 
 impl<'a> Reply<'a> {
@@ -37,12 +44,25 @@ impl<'a> Reply<'a> {
             weight: 0,
             limit: STORE_REPLY_BYTES_MAX,
             bytes_max: STORE_REPLY_BYTES_MAX,
+            buffer_max: usize::MAX,
+            start: 0,
+            is_dropped: false,
         }
     }
 
     /// Only for reads: what a write answers must not depend on the node.
     pub const fn up_to(self, bytes_max: usize) -> Self {
         Self { bytes_max, ..self }
+    }
+
+    /// Replaces replies by an error once `bytes` have been written. Their commands are still executed.
+    pub fn with_buffer_limit(mut self, bytes: usize) -> Self {
+        self.buffer_max = self.out.as_ref().map_or(0, |out| out.len()) + bytes;
+        self
+    }
+
+    pub const fn weight_since(&self, mark: Mark) -> usize {
+        self.weight - mark.weight
     }
 
     pub const fn weight(&self) -> usize {
@@ -59,8 +79,8 @@ impl<'a> Reply<'a> {
     /// Begins the reply to the next command.
     pub fn begin(&mut self) -> Mark {
         self.limit = self.weight + self.bytes_max;
+        self.start = self.out.as_ref().map_or(0, |out| out.len());
         Mark {
-            length: self.out.as_ref().map_or(0, |out| out.len()),
             weight: self.weight,
         }
     }
@@ -72,14 +92,26 @@ impl<'a> Reply<'a> {
             true => result.and(Err(Refusal::LongReply)),
             false => result,
         };
-        if let Err(refusal) = result {
+        let dropped = core::mem::take(&mut self.is_dropped).then_some(Refusal::ReplyDropped);
+        if let Some(refusal) = result.err().or(dropped) {
             if let Some(out) = &mut self.out {
-                out.truncate(mark.length);
+                out.truncate(self.start);
             }
-            self.weight = mark.weight;
-            self.error(&refusal);
+            let mut error = Reply::new(self.protocol, self.out.as_deref_mut());
+            error.error(&refusal);
+            if result.is_err() {
+                self.weight = mark.weight + error.weight;
+            }
         }
         result
+    }
+
+    /// Appends a command's whole reply, which a shard has encoded.
+    pub fn forward(&mut self, reply: &[u8]) {
+        let mark = self.begin();
+        self.append(&[reply]);
+        // It has no weight, so it cannot be refused.
+        let _ = self.end(mark, Ok(()));
     }
 
     pub fn ok(&mut self) {
@@ -222,9 +254,7 @@ impl<'a> Reply<'a> {
         let sign: &[u8] = if number < 0 { b"-" } else { b"" };
         self.weight += ELEMENT_WEIGHT;
         // The digits of a count may differ between nodes (`PUBLISH`), so they have no weight.
-        let weight = self.weight;
-        self.write(&[&[kind], sign, &digits[start..], b"\r\n"]);
-        self.weight = weight;
+        self.append(&[&[kind], sign, &digits[start..], b"\r\n"]);
     }
 
     fn text(&mut self, text: &dyn fmt::Display) {
@@ -233,9 +263,24 @@ impl<'a> Reply<'a> {
 
     fn write(&mut self, parts: &[&[u8]]) {
         self.weight += parts.iter().map(|part| part.len()).sum::<usize>();
-        if let Some(out) = self.out.as_mut().filter(|_| self.weight <= self.limit) {
-            parts.iter().for_each(|part| out.extend_from_slice(part));
+        self.append(parts);
+    }
+
+    fn append(&mut self, parts: &[&[u8]]) {
+        let Some(out) = self.out.as_mut().filter(|_| self.weight <= self.limit) else {
+            return;
+        };
+        let bytes: usize = parts.iter().map(|part| part.len()).sum();
+        let length = out.len() + bytes;
+        self.is_dropped |= length > self.buffer_max.max(self.start + SHORT_BYTES);
+        if self.is_dropped {
+            return;
         }
+        // Doubling a large buffer would take far more than the limit.
+        if length > out.capacity().max(STORE_OUTPUT_BYTES_MAX) {
+            out.reserve_exact(bytes + length / 4);
+        }
+        parts.iter().for_each(|part| out.extend_from_slice(part));
     }
 }
 

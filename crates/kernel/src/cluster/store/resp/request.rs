@@ -53,6 +53,11 @@ pub struct Request {
 }
 
 impl Request {
+    /// What it takes of the memory.
+    pub const fn bytes(&self) -> usize {
+        self.words.capacity()
+    }
+
     pub fn words(&self) -> Arguments<'_> {
         Arguments::new(self.count, &self.words)
     }
@@ -117,6 +122,11 @@ impl Parser {
                 Step::Word { missing } => {
                     let (part, rest) = bytes.split_at(missing.min(bytes.len()));
                     *bytes = rest;
+                    // Other clients may have taken the memory since the word was announced.
+                    if !part.is_empty() && self.request.words.len() + part.len() > bytes_max {
+                        self.request.is_too_long = true;
+                        self.request.words = Vec::new();
+                    }
                     if !self.request.is_too_long {
                         self.request.words.extend_from_slice(part);
                     }

@@ -250,7 +250,7 @@ fn reset(
 ) -> Result<(), Refusal> {
     session.unsubscribe_all(clients);
     session.transaction = None;
-    session.watched.clear();
+    session.unwatch();
     session.database = 0;
     session.protocol = Protocol::Resp2;
     session.name = Default::default();
@@ -273,6 +273,9 @@ fn time(
 }
 
 fn set_name(session: &mut Session, name: &[u8]) -> Result<(), Refusal> {
+    if name.len() > 512 {
+        return Err(Refusal::Other("ERR client names have at most 512 bytes"));
+    }
     if !name.iter().all(u8::is_ascii_graphic) {
         return Err(Refusal::Other(
             "ERR Client names cannot contain spaces, newlines or special characters.",

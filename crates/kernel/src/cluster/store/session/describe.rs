@@ -2,11 +2,13 @@
 
 use super::{Node, Session};
 use crate::cluster::store::arguments::Arguments;
+use crate::cluster::store::budget::VISIT_WORK;
 use crate::cluster::store::clients::Clients;
 use crate::cluster::store::commands::{self, Command, GROUPS, Keys, Run};
 use crate::cluster::store::refusal::Refusal;
 use crate::cluster::store::resp::Reply;
 use crate::cluster::store::{STORE_COMMAND_BYTES_MAX, STORE_DATABASES, glob};
+use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::{String, ToString};
 
@@ -31,6 +33,8 @@ pub fn info(
             keyspace += &format!("db{number}:keys={keys},expires={expiring}\r\n");
         }
     }
+    let waiting = clients.waiting();
+    clients.work += VISIT_WORK * waiting;
     let counters = clients.counters;
     let redirects = node.state.directory().is_some_and(|it| it.redirects);
     let sections = [
@@ -47,8 +51,7 @@ pub fn info(
             "Clients",
             format!(
                 "connected_clients:{}\r\nblocked_clients:{}\r\n",
-                clients.connected,
-                clients.waiting()
+                clients.connected, waiting
             ),
         ),
         (
@@ -95,7 +98,7 @@ pub fn config(
     session: &mut Session,
     words: Arguments<'_>,
     node: &Node<'_>,
-    _: &mut Clients,
+    clients: &mut Clients,
 ) -> Result<(), Refusal> {
     if !is(words.at(1), "get") || words.len() < 3 {
         return Err(Refusal::Other("ERR only CONFIG GET is possible"));
@@ -111,17 +114,22 @@ pub fn config(
         ("save", String::new()),
         ("timeout", "0".to_string()),
     ];
-    let is_wanted = |name: &str| {
-        let mut patterns = words.after(2);
-        patterns.any(|pattern| glob::is_match(&pattern.to_ascii_lowercase(), name.as_bytes()))
-    };
-    let count = settings.iter().filter(|(name, _)| is_wanted(name)).count();
-    let mut reply = session.reply();
-    reply.map(count);
-    for (name, value) in settings.iter().filter(|(name, _)| is_wanted(name)) {
-        reply.bulk(name.as_bytes());
-        reply.bulk(value.as_bytes());
-    }
+    session.long_reply(clients, |reply, _, budget| {
+        let mut wanted = BTreeSet::new();
+        for pattern in words.after(2) {
+            let names = settings.iter().map(|(name, _)| name.as_bytes());
+            wanted.extend(glob::filter(&pattern.to_ascii_lowercase(), names, budget)?);
+        }
+        reply.map(wanted.len());
+        for (name, value) in settings
+            .iter()
+            .filter(|(name, _)| wanted.contains(name.as_bytes()))
+        {
+            reply.bulk(name.as_bytes());
+            reply.bulk(value.as_bytes());
+        }
+        Ok(())
+    });
     Ok(())
 }
 
@@ -129,14 +137,18 @@ pub fn command(
     session: &mut Session,
     words: Arguments<'_>,
     _: &Node<'_>,
-    _: &mut Clients,
+    clients: &mut Clients,
 ) -> Result<(), Refusal> {
+    session.long_reply(clients, |reply, _, _| describe_commands(words, reply));
+    Ok(())
+}
+
+fn describe_commands(words: Arguments<'_>, reply: &mut Reply<'_>) -> Result<(), Refusal> {
     let all = || GROUPS.iter().flat_map(|group| group.commands);
     let (action, names) = (words.at(1), words.after(2));
-    let mut reply = session.reply();
     if words.len() == 1 || (is(action, "info") && names.len() == 0) {
         reply.array(all().count());
-        all().for_each(|command| describe(command, &mut reply));
+        all().for_each(|command| describe(command, reply));
     } else if is(action, "count") {
         reply.count(all().count());
     } else if is(action, "list") {
@@ -148,7 +160,7 @@ pub fn command(
         reply.array(names.len());
         for name in names {
             match commands::find(name) {
-                Some(command) => describe(command, &mut reply),
+                Some(command) => describe(command, reply),
                 None => reply.null_array(),
             }
         }

@@ -14,11 +14,13 @@ mod transaction;
 mod waiting;
 
 pub use connection::ROWS as CONNECTION;
+pub use memory::UNAUTHENTICATED_BYTES;
 pub use routing::{ROWS as SHARDS, Routed, Served};
 pub use subscriptions::ROWS as SUBSCRIPTIONS;
 pub use transaction::ROWS as TRANSACTIONS;
 
 use super::arguments::Arguments;
+use super::budget::{BYTE_WORK, request_work};
 use super::clients::{ClientId, Clients};
 use super::commands::{Command, Run};
 use super::entry::{Draft, Entry, Stamp, WatchedKey};
@@ -135,10 +137,14 @@ pub struct Session {
     name: Box<[u8]>,
     /// It has shown the password, or needs none.
     pub is_authenticated: bool,
+    auth_deadline: Option<Instant>,
     /// Then the password that it has sent is looked at.
     slowed_until: Option<Instant>,
     transaction: Option<transaction::Transaction>,
     watched: Vec<WatchedKey>,
+    /// Memory of the watched keys, and of the keys that a blocking command waits for.
+    watched_bytes: usize,
+    awaited_bytes: usize,
     subscriptions: Subscriptions,
     /// What `Clients::memory` counts of this connection.
     accounted: usize,
@@ -164,9 +170,12 @@ impl Session {
             database: 0,
             name: Box::default(),
             is_authenticated: false,
+            auth_deadline: None,
             slowed_until: None,
             transaction: None,
             watched: Vec::new(),
+            watched_bytes: 0,
+            awaited_bytes: 0,
             subscriptions: Subscriptions::default(),
             accounted: 0,
             moved: Instant::ZERO,
@@ -180,22 +189,33 @@ impl Session {
         self.node = node.number;
         self.check_stalled(node, clients);
         self.check_waiting(node, clients);
-        while self.phase == Phase::Open && self.output.len() <= STORE_OUTPUT_BYTES_MAX {
+        self.check_auth_deadline(node, clients);
+        self.account(clients);
+        let slice_end = clients.slice_end();
+        while self.phase == Phase::Open
+            && self.output.len() <= self.output_bytes_max(clients)
+            && clients.work < slice_end
+        {
             let next = match self.held.take() {
                 Some(held) => Some(held),
                 None => {
-                    let bytes_max = Self::command_bytes_max(clients);
+                    let bytes_max = self.command_bytes_max(clients);
                     self.parser.feed(&mut rest, bytes_max).transpose()
                 }
             };
             let Some(next) = next else { break };
+            let unsent = self.output.len();
             if !self.take(&next, node, clients) {
                 self.held = Some(next);
                 break;
             }
             if let Ok(request) = next {
+                clients.work +=
+                    request_work(request.words()) + BYTE_WORK * (self.output.len() - unsent);
                 self.parser.reuse(request);
             }
+            self.check_auth_deadline(node, clients);
+            self.account(clients);
         }
         if self.phase == Phase::Open && self.batch.is_some() {
             self.phase = Phase::Busy { is_told: false };
@@ -253,7 +273,10 @@ impl Session {
             .state
             .read(batch.draft.bytes(), stamp, bytes_max, replies);
         match executed {
-            Ok(executed) => self.executed(executed, node, clients),
+            Ok(executed) => {
+                clients.work += executed.work;
+                self.executed(executed, node, clients);
+            }
             Err(_) => self.fail(Failure::Unknown),
         }
     }
@@ -269,7 +292,7 @@ impl Session {
         if executed.is_deferred {
             self.repeat();
         } else if batch.kind != Kind::Reads && batch.draft.advance() {
-            self.phase = Phase::Busy { is_told: false };
+            self.resume();
         } else {
             self.on_replied(executed, node, clients);
         }
@@ -282,6 +305,7 @@ impl Session {
         clients.counters.refused += executed.refused as u64;
 
         if let Kind::Pop { .. } = batch.kind
+            && self.phase != Phase::Closing
             && self.output.take_back_null()
         {
             self.wait_again(node, clients);
@@ -291,7 +315,7 @@ impl Session {
         if batch.draft.is_empty() || batch.kind == Kind::Transaction {
             self.end_batch();
         } else {
-            self.phase = Phase::Busy { is_told: false };
+            self.resume();
         }
     }
 
@@ -326,6 +350,7 @@ impl Session {
             self.waiting_deadline(),
             self.stalled_deadline(),
             self.slowed_until,
+            self.auth_deadline,
         ];
         deadlines.into_iter().flatten().min()
     }
@@ -338,7 +363,15 @@ impl Session {
         clients.memory = clients.memory.saturating_sub(self.accounted);
     }
 
+    /// Submits the rest of the batch, unless the client was dropped meanwhile.
+    fn resume(&mut self) {
+        if self.phase != Phase::Closing {
+            self.phase = Phase::Busy { is_told: false };
+        }
+    }
+
     fn end_batch(&mut self) {
+        self.awaited_bytes = 0;
         self.batch = None;
         if self.phase != Phase::Closing {
             self.phase = Phase::Open;
@@ -371,7 +404,7 @@ impl Session {
         let words = request.words();
         let refusal = match self.check(request, node) {
             Ok(command) if self.transaction.is_some() && !transaction::is_direct(command) => self
-                .queue(command, words)
+                .queue(command, words, clients)
                 .err()
                 .map(|refusal| alloc::format!("{refusal}")),
             Ok(command) => return self.start(command, words, node, clients),
@@ -411,6 +444,7 @@ impl Session {
                 return true;
             }
         };
+        let bytes_max = self.command_bytes_max(clients).min(STORE_ENTRY_BYTES_MAX);
         match &mut self.batch {
             None if command.waits.is_some() => {
                 if let Err(refusal) = self.start_pop(command, words, node, clients) {
@@ -426,7 +460,7 @@ impl Session {
             Some(batch) => {
                 let fits =
                     command.waits.is_none() && (batch.kind == Kind::Writes || kind == Kind::Reads);
-                fits && batch.draft.push(words, STORE_ENTRY_BYTES_MAX)
+                fits && batch.draft.push(words, bytes_max)
             }
         }
     }

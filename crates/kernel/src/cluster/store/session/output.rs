@@ -52,6 +52,10 @@ impl Output {
             if self.bytes.capacity() > KEPT_BYTES {
                 self.bytes = Vec::new();
             }
+        } else if self.sent > self.len() {
+            // The buffer of a client that never catches up would grow for ever.
+            self.bytes = self.unsent().into();
+            self.sent = 0;
         }
     }
 

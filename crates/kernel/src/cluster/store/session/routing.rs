@@ -83,11 +83,14 @@ impl Session {
             }
             Served::Replies(replies) => {
                 let mut executed = Executed::default();
+                let mut out = self
+                    .reply()
+                    .with_buffer_limit(clients.write_reply_bytes_max());
                 for reply in Replies(&replies) {
+                    out.forward(reply);
                     executed.commands += 1;
                     executed.refused += usize::from(reply.starts_with(b"-"));
                 }
-                self.replies().extend_from_slice(&replies);
                 self.on_replied(executed, node, clients);
             }
         }
@@ -97,7 +100,7 @@ impl Session {
     pub(super) fn repeat(&mut self) {
         if let Some(batch) = &mut self.batch {
             batch.draft.rewind();
-            self.phase = Phase::Busy { is_told: false };
+            self.resume();
         }
     }
 }

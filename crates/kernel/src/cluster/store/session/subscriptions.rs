@@ -1,11 +1,13 @@
 //! `SUBSCRIBE`, `PUBLISH` and what comes of them.
 
-use super::{Node, Phase, Session};
+use super::{Phase, Session};
 use crate::cluster::store::arguments::Arguments;
+use crate::cluster::store::budget::Budget;
 use crate::cluster::store::clients::{Clients, Event, Subscribers};
 use crate::cluster::store::commands::{Command, talk};
 use crate::cluster::store::glob;
 use crate::cluster::store::refusal::Refusal;
+use crate::cluster::store::resp::Reply;
 use crate::cluster::store::{STORE_OUTPUT_BYTES_MAX, STORE_SUBSCRIPTIONS_MAX};
 use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
@@ -24,7 +26,13 @@ pub const ROWS: &[Command] = &[
     talk("punsubscribe", -1, |session, words, _, clients| {
         unsubscribe(session, words, clients, true)
     }),
-    talk("pubsub", -2, pubsub).note("counts the clients of this node"),
+    talk("pubsub", -2, |session, words, _, clients| {
+        session.long_reply(clients, |reply, clients, budget| {
+            pubsub(words, reply, clients, budget)
+        });
+        Ok(())
+    })
+    .note("counts the clients of this node"),
 ];
 
 /// Commands that a subscriber may use in RESP2.
@@ -45,6 +53,14 @@ pub fn is_allowed(command: &Command) -> bool {
 pub struct Subscriptions {
     channels: BTreeSet<Box<[u8]>>,
     patterns: BTreeSet<Box<[u8]>>,
+    pub bytes: usize,
+}
+
+const TOO_MANY: Refusal = Refusal::Other("ERR too many subscriptions");
+
+/// The memory of a subscription, in the session and in `Clients`.
+const fn subscription_bytes(name: &[u8]) -> usize {
+    288 + 2 * name.len()
 }
 
 impl Subscriptions {
@@ -76,25 +92,30 @@ const fn subscribers(clients: &mut Clients, are_patterns: bool) -> &mut Subscrib
 impl Session {
     /// What `Clients::deliver` has for this client; call `step` afterwards.
     pub fn on_event(&mut self, event: Event<'_>) {
-        let Event::Message {
-            pattern,
-            channel,
-            payload,
-            has_room,
-        } = event
-        else {
-            if let Phase::Waiting { is_woken, .. } = &mut self.phase {
-                *is_woken = true;
-            }
-            return;
-        };
-        if !has_room || self.output.len() > STORE_OUTPUT_BYTES_MAX {
-            // It does not read what it has subscribed to, or there is no memory for it.
-            self.output.clear();
-            self.phase = Phase::Closing;
-            return;
-        }
+        // `deliver` has added them to the memory of all clients.
         self.accounted += event.bytes();
+        match event {
+            _ if self.is_closing() => {}
+            Event::Ready => {
+                if let Phase::Waiting { is_woken, .. } = &mut self.phase {
+                    *is_woken = true;
+                }
+            }
+            Event::Message {
+                pattern,
+                channel,
+                payload,
+            } if self.output.len() <= STORE_OUTPUT_BYTES_MAX => {
+                self.write_message(pattern, channel, payload)
+            }
+            Event::Message { .. } | Event::Overflow => {
+                self.output.clear();
+                self.phase = Phase::Closing;
+            }
+        }
+    }
+
+    fn write_message(&mut self, pattern: Option<&[u8]>, channel: &[u8], payload: &[u8]) {
         let mut reply = self.reply();
         match pattern {
             None => {
@@ -112,6 +133,7 @@ impl Session {
     }
 
     pub(super) fn unsubscribe_all(&mut self, clients: &mut Clients) {
+        self.subscriptions.bytes = 0;
         for are_patterns in [false, true] {
             for name in core::mem::take(self.subscriptions.of(are_patterns)) {
                 subscribers(clients, are_patterns).remove(&name, self.id);
@@ -136,11 +158,14 @@ fn subscribe(
     are_patterns: bool,
 ) -> Result<(), Refusal> {
     if session.subscriptions.len() + words.len() > 1 + STORE_SUBSCRIPTIONS_MAX {
-        return Err(Refusal::Other("ERR too many subscriptions"));
+        return Err(TOO_MANY);
     }
     words.after(1).try_for_each(glob::check)?;
+    session.check_retain(words.after(1).map(subscription_bytes).sum(), clients)?;
     for name in words.after(1) {
-        session.subscriptions.of(are_patterns).insert(name.into());
+        if session.subscriptions.of(are_patterns).insert(name.into()) {
+            session.subscriptions.bytes += subscription_bytes(name);
+        }
         subscribers(clients, are_patterns).add(name, session.id);
         session.confirm(
             if are_patterns {
@@ -160,6 +185,9 @@ fn unsubscribe(
     clients: &mut Clients,
     are_patterns: bool,
 ) -> Result<(), Refusal> {
+    if words.len() > 1 + STORE_SUBSCRIPTIONS_MAX {
+        return Err(TOO_MANY);
+    }
     let kind = if are_patterns {
         "punsubscribe"
     } else {
@@ -175,7 +203,9 @@ fn unsubscribe(
         _ => words.after(1).map(Box::from).collect(),
     };
     for name in &names {
-        session.subscriptions.of(are_patterns).remove(name);
+        if session.subscriptions.of(are_patterns).remove(name) {
+            session.subscriptions.bytes -= subscription_bytes(name);
+        }
         subscribers(clients, are_patterns).remove(name, session.id);
         session.confirm(kind, Some(name));
     }
@@ -186,29 +216,23 @@ fn unsubscribe(
 }
 
 fn pubsub(
-    session: &mut Session,
     words: Arguments<'_>,
-    _: &Node<'_>,
-    clients: &mut Clients,
+    reply: &mut Reply<'_>,
+    clients: &Clients,
+    budget: &Budget,
 ) -> Result<(), Refusal> {
-    let mut reply = session.reply();
     match words.at(1).to_ascii_lowercase().as_slice() {
         b"channels" => {
-            let is_wanted = |name: &&[u8]| words.len() == 2 || glob::is_match(words.at(2), name);
-            reply.array_of(|reply| {
-                clients
-                    .channels
-                    .names()
-                    .filter(is_wanted)
-                    .map(|name| reply.bulk(name))
-                    .count()
-            });
+            let pattern = words.after(2).next().unwrap_or(b"*");
+            let names = glob::filter(pattern, clients.channels.names(), budget)?;
+            reply.array(names.len());
+            names.iter().for_each(|name| reply.bulk(name));
         }
         b"numsub" => {
             reply.array(2 * (words.len() - 2));
             for name in words.after(2) {
                 reply.bulk(name);
-                reply.count(clients.channels.of(name).count());
+                reply.count(clients.channels.count(name));
             }
         }
         b"numpat" => reply.count(clients.patterns.names().len()),

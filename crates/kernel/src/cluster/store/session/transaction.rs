@@ -1,12 +1,14 @@
 //! `MULTI`, `EXEC` and `WATCH`: commands that are one entry of the log.
 
+use super::memory::NO_MEMORY;
 use super::{Batch, Kind, Node, Phase, Session};
 use crate::cluster::store::STORE_COMMAND_BYTES_MAX;
 use crate::cluster::store::arguments::Arguments;
-use crate::cluster::store::clients::Clients;
+use crate::cluster::store::clients::{Clients, SHORT_BYTES};
 use crate::cluster::store::commands::{Command, Keys, Run, talk};
 use crate::cluster::store::entry::{Draft, WatchedKey};
 use crate::cluster::store::refusal::Refusal;
+use alloc::vec::Vec;
 
 pub const ROWS: &[Command] = &[
     talk("multi", 1, multi),
@@ -16,7 +18,7 @@ pub const ROWS: &[Command] = &[
         .on(Keys::At(1, -1, 1))
         .note("a key that was created and deleted again counts as unchanged; a write that changes nothing, as a change"),
     talk("unwatch", 1, |session, _, _, _| {
-        session.watched.clear();
+        session.unwatch();
         session.reply().ok();
         Ok(())
     }),
@@ -33,7 +35,7 @@ pub struct Transaction {
 
 impl Transaction {
     pub fn bytes(&self) -> usize {
-        self.draft.bytes().len()
+        self.draft.allocated_bytes()
     }
 }
 
@@ -43,12 +45,20 @@ pub fn is_direct(command: &Command) -> bool {
 }
 
 impl Session {
-    pub(super) fn queue(&mut self, command: &Command, words: Arguments<'_>) -> Result<(), Refusal> {
+    pub(super) fn queue(
+        &mut self,
+        command: &Command,
+        words: Arguments<'_>,
+        clients: &Clients,
+    ) -> Result<(), Refusal> {
         let Some(transaction) = &mut self.transaction else {
             return Ok(());
         };
         if matches!(command.run, Run::Session(_)) {
             return Err(Refusal::NotInTransaction);
+        }
+        if transaction.draft.bytes().len() + words.size() > clients.room().max(SHORT_BYTES) {
+            return Err(NO_MEMORY);
         }
         if !transaction.draft.push(words, STORE_COMMAND_BYTES_MAX) {
             return Err(Refusal::Other("ERR the transaction is too long"));
@@ -61,6 +71,11 @@ impl Session {
         if let Some(transaction) = &mut self.transaction {
             transaction.is_broken = true;
         }
+    }
+
+    pub(super) fn unwatch(&mut self) {
+        self.watched = Vec::new();
+        self.watched_bytes = 0;
     }
 
     /// Remembers the versions of the keys that `WATCH` names.
@@ -109,7 +124,7 @@ fn exec(
     let Transaction { draft, is_broken } =
         transaction.ok_or(Refusal::Other("ERR EXEC without MULTI"))?;
     let has_watched = !session.watched.is_empty();
-    session.watched.clear();
+    session.unwatch();
     if is_broken {
         return Err(Refusal::Other(
             "EXECABORT Transaction discarded because of previous errors.",
@@ -137,7 +152,7 @@ fn discard(
         .transaction
         .take()
         .ok_or(Refusal::Other("ERR DISCARD without MULTI"))?;
-    session.watched.clear();
+    session.unwatch();
     session.reply().ok();
     Ok(())
 }
@@ -146,7 +161,7 @@ fn start_watch(
     session: &mut Session,
     words: Arguments<'_>,
     _: &Node<'_>,
-    _: &mut Clients,
+    clients: &mut Clients,
 ) -> Result<(), Refusal> {
     /// Of a key in an entry, beside its name.
     const VERSION_BYTES: usize = 17;
@@ -161,6 +176,9 @@ fn start_watch(
     if bytes > WATCHED_BYTES_MAX {
         return Err(Refusal::Other("ERR too many watched keys"));
     }
+    let added = words.size() + 2 * size_of::<WatchedKey>() * words.len();
+    session.check_retain(added, clients)?;
+    session.watched_bytes += added;
     session.begin(Kind::Watch, words);
     session.phase = Phase::Busy { is_told: false };
     Ok(())

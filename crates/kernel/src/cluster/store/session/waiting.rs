@@ -10,12 +10,14 @@ use crate::cluster::store::clients::Clients;
 use crate::cluster::store::commands::{self, Command, timeout};
 use crate::cluster::store::refusal::Refusal;
 use alloc::boxed::Box;
-use alloc::vec::Vec;
+use alloc::collections::BTreeSet;
 
 /// Who was woken may fail to take the element (the leader changed), and nobody else is woken for it.
 const LOOK_AGAIN: Duration = Duration::from_secs(5);
 /// Nobody wakes a client whose key is in a shard on other nodes.
 const POLL: Duration = Duration::from_millis(100);
+/// What `Clients` allocates for an awaited key, besides its name.
+const AWAITED_BYTES: usize = 160;
 
 impl Session {
     pub(super) fn start_pop(
@@ -31,6 +33,12 @@ impl Session {
             0 => Instant::FAR_FUTURE,
             _ => node.now + Duration::from_millis(milliseconds),
         };
+        let bytes = command
+            .keys_of(words)
+            .map(|key| AWAITED_BYTES + 2 * key.len())
+            .sum();
+        self.check_retain(bytes, clients)?;
+        self.awaited_bytes = bytes;
         self.begin(Kind::Pop { until }, words);
         self.wait(node, clients);
         Ok(())
@@ -127,7 +135,7 @@ impl Session {
     }
 
     /// The keys whose elements the command takes.
-    fn awaited(&self) -> Vec<Box<[u8]>> {
+    fn awaited(&self) -> BTreeSet<Box<[u8]>> {
         let words = self
             .batch
             .as_ref()

@@ -3,6 +3,7 @@
 use super::State;
 use super::keyspace::Keyspace;
 use super::value::{Item, Stored, Value};
+use crate::cluster::store::budget::{Budget, hard_quota};
 use crate::cluster::store::clients::Clients;
 use crate::cluster::store::refusal::Refusal;
 use alloc::vec::Vec;
@@ -33,6 +34,7 @@ pub struct Reading<'a> {
     pub now: u64,
     /// Decides what is random.
     pub seed: u64,
+    pub budget: &'a Budget,
 }
 
 impl<'a> Reading<'a> {
@@ -64,6 +66,7 @@ pub struct Writing<'a> {
     pub database: u8,
     pub now: u64,
     pub seed: u64,
+    pub budget: &'a Budget,
     pub(super) quota: u64,
     /// Of the entry.
     pub(super) version: u8,
@@ -75,6 +78,7 @@ impl Writing<'_> {
             keys: &self.state.databases[usize::from(self.database)],
             now: self.now,
             seed: self.seed,
+            budget: self.budget,
         }
     }
 
@@ -90,6 +94,12 @@ impl Writing<'_> {
     pub fn check_room(&self, bytes: usize) -> Result<(), Refusal> {
         let is_enough = self.state.bytes().saturating_add(bytes as u64) <= self.quota;
         is_enough.then_some(()).ok_or(Refusal::Full)
+    }
+
+    /// Like `check_room`, but allows the margin above the quota.
+    pub fn check_hard_quota(&self, bytes: u64) -> Result<(), Refusal> {
+        let fits = self.state.bytes() + bytes <= hard_quota(self.version, self.quota);
+        fits.then_some(()).ok_or(Refusal::Full)
     }
 
     /// See `Keyspace::change`.

@@ -19,8 +19,8 @@ pub struct Keyspace {
     pub(super) saving: Option<Saving>,
     /// Kept only while somebody watches.
     pub(super) noted: Option<Noted>,
-    /// Cleared tables, whose memory is freed little by little.
-    cleared: Vec<Table<Item>>,
+    /// The last cleared table, whose memory is freed little by little.
+    pub(super) cleared: Option<Table<Item>>,
 }
 
 /// What an entry of `expiring` takes.
@@ -51,7 +51,7 @@ impl Keyspace {
     /// When something is to be deleted: at once while a cleared table is being freed.
     pub fn next_expiry(&self) -> Option<u64> {
         let next = self.expiring.first().map(|(expires, _)| *expires);
-        if self.cleared.is_empty() {
+        if self.cleared.is_none() {
             next
         } else {
             Some(0)
@@ -60,10 +60,10 @@ impl Keyspace {
 
     /// Frees up to `count` keys of what was cleared.
     pub fn free(&mut self, count: usize) {
-        if let Some(table) = self.cleared.last_mut() {
+        if let Some(table) = &mut self.cleared {
             (0..count).for_each(|_| table.remove_first());
             if table.is_empty() {
-                self.cleared.pop();
+                self.cleared = None;
             }
         }
     }
@@ -147,11 +147,11 @@ impl Keyspace {
             noted.is_cleared = true;
         }
         let items = core::mem::take(&mut self.items);
-        match &mut self.saving {
-            Some(saving) => self.cleared.extend(saving.keep_all(items)),
-            None => self.cleared.push(items),
-        }
-        self.cleared.retain(|table| !table.is_empty());
+        let cleared = match &mut self.saving {
+            Some(saving) => saving.keep_all(items),
+            None => Some(items),
+        };
+        self.free_later(cleared);
         self.expiring.clear();
     }
 
@@ -188,8 +188,14 @@ impl Keyspace {
     /// Ends the snapshot of this database.
     pub(super) fn end_saving(&mut self) {
         let cleared = self.saving.take().and_then(|saving| saving.cleared);
-        self.cleared
-            .extend(cleared.filter(|table| !table.is_empty()));
+        self.free_later(cleared);
+    }
+
+    /// Frees the previous table at once, so that cleared tables cannot pile up.
+    fn free_later(&mut self, table: Option<Table<Item>>) {
+        if let Some(table) = table.filter(|table| !table.is_empty()) {
+            self.cleared = Some(table);
+        }
     }
 
     pub(super) const fn next_version(&mut self) -> u64 {

@@ -58,6 +58,7 @@ impl List {
             End::Right => self.elements.pop_back(),
         }?;
         self.bytes -= ELEMENT + element.len();
+        shrink(&mut self.elements);
         Some(element)
     }
 
@@ -84,5 +85,13 @@ impl List {
             }
             is_kept
         });
+        shrink(&mut self.elements);
+    }
+}
+
+/// Frees spare capacity, which the quota does not count.
+pub(super) fn shrink<T>(elements: &mut VecDeque<T>) {
+    if elements.capacity() > 3 * elements.len() + 4 {
+        elements.shrink_to(elements.len() * 3 / 2);
     }
 }

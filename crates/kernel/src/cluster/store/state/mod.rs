@@ -23,6 +23,7 @@ pub use participant::Transactions;
 pub use restore::{Restore, RestoreError};
 
 use super::arguments::Arguments;
+use super::budget::{self, Budget};
 use super::clients::Clients;
 use super::commands::{self, Command, Run};
 use super::entry::{self, BadEntry, Entry, Stamp};
@@ -62,6 +63,8 @@ pub struct Executed {
     pub refused: usize,
     /// Nothing was executed, because keys are locked or in another shard.
     pub is_deferred: bool,
+    /// Units of work that it took.
+    pub work: usize,
 }
 
 impl State {
@@ -87,7 +90,7 @@ impl State {
                 Ok(Executed {
                     commands: 1,
                     refused: 1,
-                    is_deferred: false,
+                    ..Executed::default()
                 })
             }
             None => Ok(Executed::default()),
@@ -118,7 +121,9 @@ impl State {
         self.clock = self.clock.max(entry.stamp.now_ms);
         self.expire();
         let mut executed = Executed::default();
-        let mut reply = Reply::new(entry.protocol, out);
+        let budget = Budget::for_entry(entry.version, self.bytes());
+        let mut reply =
+            Reply::new(entry.protocol, out).with_buffer_limit(clients.write_reply_bytes_max());
         if entry.is_transaction {
             if !self.is_unchanged(entry.watched) {
                 reply.null_array();
@@ -129,18 +134,19 @@ impl State {
         }
         for words in entry.commands {
             let is_full = reply.weight() > STORE_OUTPUT_BYTES_MAX;
-            if is_full && !entry.is_transaction {
+            if (is_full || budget.ends_pipeline(entry.version)) && !entry.is_transaction {
                 break;
             }
             let command = command_of(words);
-            reply.charge(self.work(&entry, &command, words));
+            let elements = self.work(&entry, &command, words);
+            reply.charge(elements);
             let mark = reply.begin();
             let result = if is_full && reply.weight() > TRANSACTION_WEIGHT_MAX {
                 Err(Refusal::LongTransaction)
             } else {
                 command.and_then(|command| {
                     self.execute(
-                        &entry,
+                        (&entry, &budget),
                         executed.commands,
                         command,
                         words,
@@ -149,9 +155,12 @@ impl State {
                     )
                 })
             };
+            budget.record_command(elements, reply.weight_since(mark));
             executed.refused += usize::from(reply.end(mark, result).is_err());
             executed.commands += 1;
         }
+        executed.work = budget.spent();
+        clients.work += executed.work;
         Ok(executed)
     }
 
@@ -166,23 +175,30 @@ impl State {
         let entry = Entry::parse(commands)?;
         let mut executed = Executed::default();
         let mut reply = Reply::new(entry.protocol, Some(out)).up_to(bytes_max);
+        let budget = Budget::for_entry(entry.version, self.bytes());
         for words in entry.commands {
-            if reply.weight() > STORE_OUTPUT_BYTES_MAX.min(bytes_max) {
+            if reply.weight() > STORE_OUTPUT_BYTES_MAX.min(bytes_max)
+                || budget.ends_pipeline(entry.version)
+            {
                 break;
             }
             let command = command_of(words);
-            reply.charge(self.work(&entry, &command, words));
+            let elements = self.work(&entry, &command, words);
+            reply.charge(elements);
             let mark = reply.begin();
-            let reading = self.reading(entry.database, stamp, executed.commands);
+            budget.record(budget::request_work(words));
+            let reading = self.reading(entry.database, stamp, executed.commands, &budget);
             let result = command.and_then(|command| match command.run {
                 Run::Read(run) => run(&reading, words, &mut reply),
                 Run::Write(_) | Run::Session(_) => {
                     Err(Refusal::Other("ERR only reads are possible here"))
                 }
             });
+            budget.record_command(elements, reply.weight_since(mark));
             executed.refused += usize::from(reply.end(mark, result).is_err());
             executed.commands += 1;
         }
+        executed.work = budget.spent();
         Ok(executed)
     }
 
@@ -239,20 +255,22 @@ impl State {
 
     fn execute(
         &mut self,
-        entry: &Entry<'_>,
+        (entry, budget): (&Entry<'_>, &Budget),
         index: usize,
         command: &Command,
         words: Arguments<'_>,
         clients: &mut Clients,
         reply: &mut Reply<'_>,
     ) -> Result<(), Refusal> {
-        let needed = self.bytes() + words.size() as u64;
+        budget.charge(budget::request_work(words))?;
+        let before = self.bytes();
+        let needed = before + words.size() as u64;
         if command.may_grow && needed > entry.stamp.quota {
             return Err(Refusal::Full);
         }
         match command.run {
             Run::Read(run) => run(
-                &self.reading(entry.database, entry.stamp, index),
+                &self.reading(entry.database, entry.stamp, index, budget),
                 words,
                 reply,
             ),
@@ -265,10 +283,30 @@ impl State {
                     database: entry.database,
                     state: self,
                     clients,
+                    budget,
                 };
-                run(&mut writing, words, reply)
+                if command.may_grow {
+                    writing.check_hard_quota(budget::stored_bytes(words))?;
+                }
+                let result = run(&mut writing, words, reply);
+                let after = self.bytes();
+                if after > before {
+                    budget.record((after - before) as usize);
+                    self.limit_cleared(entry.stamp.quota.saturating_sub(after));
+                }
+                result
             }
             Run::Session(_) => Err(Refusal::NotInTransaction),
+        }
+    }
+
+    /// Frees cleared tables at once if new data needs their memory.
+    fn limit_cleared(&mut self, bytes_max: u64) {
+        let cleared = self.databases.iter().flat_map(|keys| &keys.cleared);
+        if cleared.map(|table| table.bytes() as u64).sum::<u64>() > bytes_max {
+            self.databases
+                .iter_mut()
+                .for_each(|keys| keys.cleared = None);
         }
     }
 
@@ -282,8 +320,15 @@ impl State {
         command.map_or(0, |command| command.work(keys, words))
     }
 
-    fn reading(&self, database: u8, stamp: Stamp, index: usize) -> Reading<'_> {
+    fn reading<'a>(
+        &'a self,
+        database: u8,
+        stamp: Stamp,
+        index: usize,
+        budget: &'a Budget,
+    ) -> Reading<'a> {
         Reading {
+            budget,
             keys: &self.databases[usize::from(database)],
             now: stamp.now_ms.max(self.clock),
             seed: stamp.seed.wrapping_add(index as u64),

@@ -5,6 +5,7 @@
 
 use super::State;
 use super::table::Weight;
+use crate::cluster::store::budget::{hard_quota, stored_bytes};
 use crate::cluster::store::entry::{BadEntry, Entry};
 use crate::cluster::store::sharding::{
     Answer, Blob, Blocks, ShardId, TransactionId, Work, block_of, keys_of,
@@ -98,10 +99,10 @@ impl State {
         if !self.is_unchanged(entry.watched) {
             return Ok(Some(Answer::Conflict));
         }
-        let mut commands = entry
+        let growing = entry
             .commands
-            .filter_map(|words| commands::find(words.at(0)));
-        let grows = !work.items.0.is_empty() || commands.any(|it| it.may_grow);
+            .filter(|words| commands::find(words.at(0)).is_some_and(|it| it.may_grow));
+        let growth = growing.map(stored_bytes).sum::<u64>() + work.items.0.len() as u64;
         let promised = prepared
             .into_iter()
             .flat_map(BTreeMap::values)
@@ -110,7 +111,9 @@ impl State {
             .chain([work])
             .map(|it| it.entry.0.len() + it.items.0.len())
             .sum();
-        Ok((grows && self.bytes() + bytes as u64 > quota).then_some(Answer::Full))
+        let is_full = self.bytes() + bytes as u64 > quota
+            || self.bytes() + growth > hard_quota(entry.version, quota);
+        Ok((growth > 0 && is_full).then_some(Answer::Full))
     }
 
     pub(super) fn prepare_work(

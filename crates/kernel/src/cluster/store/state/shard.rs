@@ -6,7 +6,9 @@ use super::State;
 use super::participant::Transactions;
 use crate::cluster::store::STORE_REPLY_BYTES_MAX;
 use crate::cluster::store::arguments::Arguments;
+use crate::cluster::store::budget::BOUNDED_VERSION;
 use crate::cluster::store::clients::Clients;
+use crate::cluster::store::commands;
 use crate::cluster::store::entry::{self, BadEntry, Entry, Stamp};
 use crate::cluster::store::sharding::{
     Answer, BLOCKS, Blob, Blocks, Directory, Operation, Replies, Work, block_of,
@@ -109,7 +111,7 @@ impl State {
             }
             operation => operation,
         };
-        let work = match self.change(operation, stamp)? {
+        let work = match self.change(operation, stamp, clients)? {
             Next::Answer(answer) => return Ok(answer),
             Next::Run(work) => work,
         };
@@ -118,7 +120,12 @@ impl State {
         Ok(Answer::Executed(Blob(replies)))
     }
 
-    fn change(&mut self, operation: Operation, stamp: Stamp) -> Result<Next, BadEntry> {
+    fn change(
+        &mut self,
+        operation: Operation,
+        stamp: Stamp,
+        clients: &mut Clients,
+    ) -> Result<Next, BadEntry> {
         Ok(Next::Answer(match operation {
             Operation::Run(work) => match self.check(None, &work, stamp.quota)? {
                 Some(refusal) => refusal,
@@ -169,7 +176,7 @@ impl State {
                 }
             }
             Operation::Publish(directory) => self.publish(directory),
-            read => self.query(&read, stamp)?,
+            read => self.query(&read, stamp, clients)?,
         }))
     }
 
@@ -216,7 +223,12 @@ impl State {
         const GROWTH: u64 = 32;
         let entry = Entry::parse(&work.entry.0)?;
         let (database, is_transaction) = (entry.database, entry.is_transaction);
-        if is_transaction {
+        // `check` promises nothing to other commands, and `RENAME` must not grow the data without limit.
+        let may_grow =
+            |words: Arguments<'_>| commands::find(words.at(0)).is_some_and(|it| it.may_grow);
+        if is_transaction
+            && (entry.version < BOUNDED_VERSION || entry.commands.into_iter().any(may_grow))
+        {
             // The room was promised, even if others have taken it since.
             stamp.quota = stamp
                 .quota
@@ -235,7 +247,12 @@ impl State {
     }
 
     /// Answers an operation that changes nothing.
-    pub fn query(&self, operation: &Operation, stamp: Stamp) -> Result<Answer, BadEntry> {
+    pub fn query(
+        &self,
+        operation: &Operation,
+        stamp: Stamp,
+        clients: &mut Clients,
+    ) -> Result<Answer, BadEntry> {
         let mut replies = Vec::new();
         Ok(match operation {
             Operation::Read { work, bytes_max } => {
@@ -247,12 +264,13 @@ impl State {
                 {
                     Some(obstacle) => obstacle,
                     None => {
-                        let _ = self.read(
+                        let executed = self.read(
                             &work.entry.0,
                             stamp,
                             STORE_REPLY_BYTES_MAX.min(*bytes_max),
                             &mut replies,
                         )?;
+                        clients.work += executed.work;
                         Answer::Executed(Blob(replies))
                     }
                 }
@@ -263,7 +281,9 @@ impl State {
                 if let Some(obstacle) = obstacle.filter(|it| !is_dirty || *it != Answer::Busy) {
                     return Ok(obstacle);
                 }
-                let _ = self.read(&work.entry.0, stamp, STORE_REPLY_BYTES_MAX, &mut replies)?;
+                let executed =
+                    self.read(&work.entry.0, stamp, STORE_REPLY_BYTES_MAX, &mut replies)?;
+                clients.work += executed.work;
                 let version = |key| self.version(entry.database, key, stamp.now_ms);
                 Answer::Inspected {
                     reply: Blob(replies),

@@ -1,6 +1,9 @@
 //! A sorted set: members in the order of their scores, then of their bytes.
 
+use super::list::shrink;
 use super::table::{Table, Weight};
+use crate::cluster::store::budget::{Budget, TREE_WORK};
+use crate::cluster::store::refusal::Refusal;
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use core::cmp::Ordering;
@@ -74,22 +77,44 @@ impl Sorted {
     /// Returns the score from before.
     pub fn insert(&mut self, member: &[u8], score: f64) -> Option<f64> {
         let old = self.scores.insert(member, score);
-        if old == Some(score) {
-            return old;
-        }
-        let place = old.map(|old| self.place(old, member));
-        let kept = place.and_then(|place| self.order.remove(place));
-        let member = kept.map_or_else(|| member.into(), |(_, member)| member);
-        let place = self.place(score, &member);
-        self.order.insert(place, (score, member));
+        self.reorder(member, old, Some(score));
         old
     }
 
-    pub fn remove(&mut self, member: &[u8]) -> Option<f64> {
-        let score = self.scores.remove(member)?;
-        let place = self.place(score, member);
-        self.order.remove(place);
-        Some(score)
+    /// Begins up to `count` changes, if the budget covers their worst case.
+    pub fn edit<'a>(&'a mut self, count: usize, budget: &'a Budget) -> Result<Editor<'a>, Refusal> {
+        budget.check((count * self.len()).min(2 * self.sort_work()))?;
+        Ok(Editor {
+            sorted: self,
+            budget,
+            moved: 0,
+            needs_sort: false,
+        })
+    }
+
+    const fn sort_work(&self) -> usize {
+        TREE_WORK * self.scores.bytes()
+    }
+
+    /// Updates `order` after a change of `scores`. Returns the number of members that had to move.
+    fn reorder(&mut self, member: &[u8], old: Option<f64>, new: Option<f64>) -> usize {
+        if old == new {
+            return 0;
+        }
+        let (mut moved, mut removed) = (0, None);
+        if let Some(score) = old {
+            let index = self.place(score, member);
+            moved += index.min(self.len() - index);
+            removed = self.order.remove(index);
+        }
+        if let Some(score) = new {
+            let index = self.place(score, member);
+            moved += index.min(self.len() - index);
+            let member = removed.map_or_else(|| member.into(), |(_, member)| member);
+            self.order.insert(index, (score, member));
+        }
+        shrink(&mut self.order);
+        moved
     }
 
     /// Removes the first member, or the last one.
@@ -100,6 +125,7 @@ impl Sorted {
             self.order.pop_front()
         }?;
         self.scores.remove(&member);
+        shrink(&mut self.order);
         Some((member, score))
     }
 
@@ -107,6 +133,7 @@ impl Sorted {
         for (_, member) in self.order.drain(places) {
             self.scores.remove(&member);
         }
+        shrink(&mut self.order);
     }
 
     /// Where the member stands, or would.
@@ -116,5 +143,50 @@ impl Sorted {
             Some(order) => order == Ordering::Less,
         };
         self.order.partition_point(is_before)
+    }
+}
+
+/// Changes many members in less than quadratic time.
+///
+/// Each change moves other members. Once that has cost as much as sorting, the order is rebuilt on drop instead.
+pub struct Editor<'a> {
+    sorted: &'a mut Sorted,
+    budget: &'a Budget,
+    moved: usize,
+    needs_sort: bool,
+}
+
+impl Editor<'_> {
+    pub fn score(&self, member: &[u8]) -> Option<f64> {
+        self.sorted.score(member)
+    }
+
+    /// Sets a member's score, or removes the member. Returns its previous score.
+    pub fn set(&mut self, member: &[u8], score: Option<f64>) -> Option<f64> {
+        let old = match score {
+            Some(score) => self.sorted.scores.insert(member, score),
+            None => self.sorted.scores.remove(member),
+        };
+        self.needs_sort |= self.moved > self.sorted.sort_work();
+        if !self.needs_sort {
+            self.moved += self.sorted.reorder(member, old, score);
+        }
+        old
+    }
+}
+
+impl Drop for Editor<'_> {
+    fn drop(&mut self) {
+        self.budget.record(self.moved);
+        if self.needs_sort {
+            self.budget.record(self.sorted.sort_work());
+            let Sorted { scores, order } = &mut *self.sorted;
+            *order = VecDeque::with_capacity(scores.len());
+            order.extend(scores.iter().map(|(member, score)| (*score, member.into())));
+            // No score is NaN.
+            order
+                .make_contiguous()
+                .sort_unstable_by(|a, b| a.partial_cmp(b).unwrap_or(Ordering::Equal));
+        }
     }
 }

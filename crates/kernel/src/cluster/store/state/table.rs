@@ -4,6 +4,7 @@
 //! what is there all the time is returned, whatever is added or removed meanwhile.
 
 use crate::base::prng::Prng;
+use crate::cluster::store::budget::VISIT_WORK;
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use core::borrow::Borrow;
@@ -208,6 +209,11 @@ impl<V: Weight> Table<V> {
             visit(name, value);
         }
         0
+    }
+
+    /// The average work of `pick`, at most.
+    pub fn pick_work(&self) -> usize {
+        VISIT_WORK * self.len().min(COUNTED_MAX) / 2
     }
 
     /// One of the entries by chance.

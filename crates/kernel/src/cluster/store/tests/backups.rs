@@ -184,7 +184,7 @@ fn nodes_that_do_not_know_backups_stop_only_where_there_is_one() {
     rig.ask(client, "SET a 1\r\nRAYOS.RESTORE 1 0");
     rig.ask(client, "SET a 1");
     let versions: Vec<u8> = rig.log.iter().map(|entry| entry[0]).collect();
-    assert_eq!(versions, [3, 1]);
+    assert_eq!(versions, [5, 5]);
 }
 
 #[test]
