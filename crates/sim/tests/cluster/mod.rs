@@ -2,6 +2,7 @@
 
 mod bft;
 mod joining;
+mod limits;
 mod pause;
 mod raft;
 mod shards;
