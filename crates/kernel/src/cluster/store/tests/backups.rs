@@ -178,7 +178,7 @@ fn a_node_that_gets_a_snapshot_in_the_middle_of_a_restore_ends_it_as_the_others(
 }
 
 #[test]
-fn nodes_that_do_not_know_backups_stop_only_where_there_is_one() {
+fn nodes_without_work_limits_stop_instead_of_diverging() {
     let mut rig = Rig::new();
     let client = rig.connect();
     rig.ask(client, "SET a 1\r\nRAYOS.RESTORE 1 0");
