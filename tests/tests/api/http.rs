@@ -31,6 +31,7 @@ impl Served {
         let device = Device::network("net0", Backend::User, HARDWARE_ADDRESS);
         let shape = Shape::new(Boot::Pvh)
             .display(Display::Absent)
+            .setting("api=open")
             .setting(setting)
             .virtio(device);
         let mut guest = Guest::boot_plain(&shape)?;
@@ -137,7 +138,6 @@ fn without_numbers(mut value: Value) -> Value {
 #[test]
 fn the_page_is_served_and_a_report_is_the_same_as_in_the_shell() {
     let mut served = Served::boot("").unwrap();
-    // The very first request of the host is trusted already.
     let help = served.get("/api/v1").unwrap();
     assert_eq!(help.status, 200, "{}", help.body);
     let page = served.get("/").unwrap();

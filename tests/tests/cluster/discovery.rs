@@ -145,7 +145,7 @@ mod interop {
     #[test]
     fn the_dashboard_and_prometheus_show_a_dead_node_and_its_return() -> anyhow::Result<()> {
         let mut plan = Plan::new(3);
-        plan.machine = plan.machine.setting("founders=3");
+        plan.machine = plan.machine.setting("founders=3 api=open");
         let cluster = &mut Cluster::boot(&plan)?;
         expect_all(cluster, &[1, 2, 3], "joined")?;
         let leader = leader(cluster)?;

@@ -53,7 +53,7 @@ fn shape(state: &Scratch, shell: &str) -> Shape {
         .tpm(TpmInterface::Tis, state.path())
         .virtio(Device::network("net0", Backend::User, HARDWARE_ADDRESS))
         .setting(&format!(
-            "token={token} tpm-owner={owner} debug=1 panic=halt"
+            "token={token} tpm-owner={owner} api=open debug=1 panic=halt"
         ))
         .setting(shell)
 }

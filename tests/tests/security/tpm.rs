@@ -217,7 +217,7 @@ fn status_by_http(session: &mut Session, shape: &Shape) -> anyhow::Result<String
 #[test]
 fn without_a_tpm_every_face_says_that_nothing_is_attested() {
     let network = Device::network("net0", Backend::User, HARDWARE_ADDRESS);
-    let shape = Shape::new(Boot::Pvh).virtio(network);
+    let shape = Shape::new(Boot::Pvh).virtio(network).setting("api=open");
     let mut session = Session::boot(&shape).unwrap();
     let table = session.run("tpm status").unwrap().output;
     assert!(table.contains(UNATTESTED), "{table}");

@@ -99,6 +99,7 @@ impl Options {
         if !self.cmdline.is_empty() {
             plan.machine = plan.machine.setting(&self.cmdline);
         }
+        plan.machine = plan.machine.with_open_api();
         plan.weather = Weather {
             lost_percent: self.loss,
             doubled_percent: self.double,

@@ -90,7 +90,8 @@ impl Demo {
         plan.machine = plan
             .machine
             .memory_mib(256)
-            .setting(&format!("founders=3 store=open {settings}"));
+            .setting(&format!("founders=3 store=open {settings}"))
+            .with_open_api();
         let mut demo = Self {
             cluster: Cluster::boot(&plan)?,
             at: 1,

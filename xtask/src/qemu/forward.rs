@@ -76,7 +76,7 @@ pub fn open_free(
 }
 
 /// What stands behind the device on QEMU's own network.
-fn user_network(shape: &Shape) -> Option<String> {
+pub fn user_network(shape: &Shape) -> Option<String> {
     let mut devices = shape.virtio.iter();
     let network = devices.find(|device| {
         matches!(

@@ -150,6 +150,16 @@ impl Shape {
         self
     }
 
+    /// Lets the dashboard work without a token, unless the user's settings may say who has access. Only for machines
+    /// that no other host can reach.
+    pub fn with_open_api(self) -> Self {
+        let keys = ["api", "token", "hosts", "cloud"];
+        match self.initrd.is_some() || keys.iter().any(|key| self.has_setting(key)) {
+            true => self,
+            false => self.setting("api=open"),
+        }
+    }
+
     pub fn restarts(mut self) -> Self {
         self.restarts = true;
         self

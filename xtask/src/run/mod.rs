@@ -75,6 +75,9 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
         None => options.shape.equipped_shape()?,
     }
     .restarts();
+    if forward::user_network(&shape).is_some() {
+        shape = shape.with_open_api();
+    }
     if let Some(file) = &options.ssh {
         shape = shape.setting(&ssh::setting(file.as_deref())?);
     }

@@ -1,6 +1,5 @@
-//! Decides what a request may do, by its token and where it comes from.
+//! Decides what a request may do, by its token and never by its address.
 
-use super::trust::Trust;
 use crate::base::evidence::EvidenceQueue;
 use crate::base::subject::Subject;
 use crate::base::time::Instant;
@@ -23,23 +22,22 @@ pub enum Denied {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Wanted {
     Look,
-    /// The same through a proxy: where the request comes from says nothing.
-    LookFromAfar,
     Change,
 }
 
 /// Judges requests by what they want: to look, or to change something.
 pub struct Credentials {
     token: Option<Token>,
-    pub trust: Trust,
+    /// Reading needs no token (`api=open`).
+    is_open: bool,
     offenders: Offenders,
 }
 
 impl Credentials {
-    pub fn new(token: Option<Token>) -> Self {
+    pub fn new(token: Option<Token>, is_open: bool) -> Self {
         Self {
             token,
-            trust: Trust::default(),
+            is_open,
             offenders: Offenders::default(),
         }
     }
@@ -51,7 +49,7 @@ impl Credentials {
         authorization: Option<&[u8]>,
         wanted: Wanted,
     ) -> Result<Subject, Denied> {
-        let is_enough = wanted == Wanted::Look && self.trust.contains(peer);
+        let is_enough = wanted == Wanted::Look && self.is_open;
         if is_enough && authorization.is_none() {
             return Ok(Subject::Visitor);
         }
@@ -112,18 +110,15 @@ mod tests {
     const BAD: &[u8] = b"Bearer wrong-horse";
 
     fn credentials(token: &str) -> Credentials {
-        let mut credentials = Credentials::new(Token::parse(token).ok());
-        credentials.trust.add(HOST);
-        credentials
+        Credentials::new(Token::parse(token).ok(), true)
     }
 
     #[test]
-    fn looking_needs_a_token_only_from_afar_and_changing_always() {
+    fn an_open_api_needs_the_token_only_for_changes() {
         let mut credentials = credentials("correct-horse");
         let mut judge = |peer, shown, wanted| credentials.judge(Instant::ZERO, peer, shown, wanted);
         assert_eq!(judge(HOST, None, Look), Ok(Subject::Visitor));
         assert_eq!(judge(HOST, None, Change), Err(Denied::Missing));
-        assert_eq!(judge(OTHER, None, Look), Err(Denied::Missing));
         for peer in [HOST, OTHER] {
             for wanted in [Look, Change] {
                 assert_eq!(judge(peer, Some(GOOD), wanted), Ok(Subject::Api));
@@ -144,7 +139,6 @@ mod tests {
         assert_eq!(judge(HOST, None, Look), Ok(Subject::Visitor));
         assert_eq!(judge(HOST, Some(GOOD), Look), Ok(Subject::Visitor));
         assert_eq!(judge(HOST, Some(GOOD), Change), Err(Denied::NoToken));
-        assert_eq!(judge(OTHER, None, Look), Err(Denied::NoToken));
     }
 
     #[test]

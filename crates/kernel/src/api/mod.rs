@@ -17,11 +17,9 @@ pub mod ssh;
 mod terminal;
 #[cfg(test)]
 mod tests;
-mod trust;
 mod upload;
 pub mod web;
 mod worker;
 
 pub use credentials::Denied;
 pub use service::Api;
-pub use trust::{Trust, is_user_network_host};

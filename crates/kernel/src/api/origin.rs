@@ -15,20 +15,12 @@ pub enum Foreign {
     Origin,
 }
 
-/// How a request that is not foreign has come.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Way {
-    Direct,
-    /// Through a reverse proxy, which has one of the trusted names.
-    Proxy,
-}
-
-/// Any host on the link can make `local_name` point elsewhere, so it is trusted no more than a proxy's.
+/// Accepts our own names, those of `trusted` reverse proxies, and the name in multicast DNS.
 pub fn check(
     request: &Request<'_>,
     trusted: &HostNames,
     local_name: Option<&str>,
-) -> Result<Way, Foreign> {
+) -> Result<(), Foreign> {
     let is_trusted = |name: &str| {
         trusted
             .iter()
@@ -38,20 +30,18 @@ pub fn check(
     };
     // HTTP/1.0 needs no host, and no browser speaks it.
     let host = request.head.host.unwrap_or("localhost");
-    let way = match name_of(host) {
-        name if is_trusted(name) => Way::Proxy,
-        name if is_own(name) => Way::Direct,
-        _ => return Err(Foreign::Host),
-    };
+    if !is_trusted(name_of(host)) && !is_own(name_of(host)) {
+        return Err(Foreign::Host);
+    }
     let Some(origin) = request.head.origin else {
-        return Ok(way);
+        return Ok(());
     };
     let origin = core::str::from_utf8(origin).unwrap_or_default();
     let (scheme, site) = origin.split_once("://").unwrap_or_default();
     match scheme {
         // The proxy may have another port, may speak TLS, and may call us by our address.
-        "http" | "https" if is_trusted(name_of(site)) => Ok(Way::Proxy),
-        "http" | "https" if site.eq_ignore_ascii_case(host) => Ok(way),
+        "http" | "https" if is_trusted(name_of(site)) => Ok(()),
+        "http" | "https" if site.eq_ignore_ascii_case(host) => Ok(()),
         _ => Err(Foreign::Origin),
     }
 }

@@ -5,10 +5,9 @@
 use super::credentials::{Credentials, Denied, Wanted};
 use super::line::{self, Line};
 use super::live::Live;
-use super::origin::{self, Foreign, Way};
+use super::origin::{self, Foreign};
 use super::route::{self, Route};
 use super::terminal::{FIRST_TERMINAL, Terminals};
-use super::trust::Trust;
 use super::upload::Upload;
 use super::web::METRICS_PORT;
 use super::worker::{End, Worker};
@@ -82,13 +81,14 @@ impl Api {
     /// Takes all the memory that it will ever use.
     pub fn new(
         token: Option<Token>,
+        is_open: bool,
         hosts: HostNames,
         pages: Vec<&'static subsystem::Route>,
     ) -> Self {
         let mut workers = Vec::with_capacity(API_WORKERS_MAX);
         workers.resize_with(API_WORKERS_MAX, Worker::new);
         Self {
-            credentials: Credentials::new(token),
+            credentials: Credentials::new(token, is_open),
             hosts,
             local_name: None,
             retry_at: None,
@@ -127,11 +127,6 @@ impl Api {
         {
             worker.on_left();
         }
-    }
-
-    /// Who may look without a token.
-    pub const fn trust_mut(&mut self) -> &mut Trust {
-        &mut self.credentials.trust
     }
 
     /// Ends commands that take too long.
@@ -194,7 +189,7 @@ impl Api {
         subject == Subject::Visitor && self.has_token()
     }
 
-    fn check_origin(&mut self, request: &Request<'_>) -> Result<Way, Response> {
+    fn check_origin(&mut self, request: &Request<'_>) -> Result<(), Response> {
         origin::check(request, &self.hosts, self.local_name.as_deref()).map_err(|foreign| {
             self.counters.of_foreign_pages += 1;
             match foreign {
@@ -257,20 +252,10 @@ impl Api {
     }
 
     /// Whose request it is, and what it may do; or why it gets nothing.
-    pub(super) fn asker_of(
-        &mut self,
-        now: Instant,
-        request: &Request<'_>,
-        way: Way,
-    ) -> Result<Asker, Reply> {
+    pub(super) fn asker_of(&mut self, now: Instant, request: &Request<'_>) -> Result<Asker, Reply> {
         let is_get = !matches!(request.head.method, Method::Post | Method::Put);
-        let wanted = match (is_get, way) {
-            // Whatever it shows: a browser follows links without being asked.
-            (true, Way::Direct) => Wanted::Look,
-            // The proxy may be on our own host, and those behind it are not.
-            (true, Way::Proxy) => Wanted::LookFromAfar,
-            (false, _) => Wanted::Change,
-        };
+        // A GET changes nothing, even with the token: a browser follows links without being asked.
+        let wanted = if is_get { Wanted::Look } else { Wanted::Change };
         let subject = self.check_credentials(now, request, wanted)?;
         if request.head.query.is_some() {
             let sentence = "no query is expected; arguments are parts of the path";
@@ -286,8 +271,8 @@ impl Api {
         .because_of(request.cause))
     }
 
-    fn command(&mut self, now: Instant, path: &str, request: &Request<'_>, way: Way) -> Reply {
-        let asker = match self.asker_of(now, request, way) {
+    fn command(&mut self, now: Instant, path: &str, request: &Request<'_>) -> Reply {
+        let asker = match self.asker_of(now, request) {
             Ok(asker) => asker,
             Err(reply) => return reply,
         };
@@ -299,21 +284,15 @@ impl Api {
         }
     }
 
-    fn page(
-        &mut self,
-        now: Instant,
-        page: &subsystem::Route,
-        request: &Request<'_>,
-        way: Way,
-    ) -> Reply {
-        match self.asker_of(now, request, way) {
+    fn page(&mut self, now: Instant, page: &subsystem::Route, request: &Request<'_>) -> Reply {
+        match self.asker_of(now, request) {
             Ok(asker) => self.begin(now, &Line::cut_from(page.line), asker, page.content_type),
             Err(reply) => reply,
         }
     }
 
-    fn watch(&mut self, now: Instant, request: &Request<'_>, way: Way) -> Reply {
-        let asker = match self.asker_of(now, request, way) {
+    fn watch(&mut self, now: Instant, request: &Request<'_>) -> Reply {
+        let asker = match self.asker_of(now, request) {
             Ok(asker) => asker,
             Err(reply) => return reply,
         };
@@ -355,10 +334,9 @@ impl Api {
 
 impl Service for Api {
     fn request(&mut self, now: Instant, request: &Request<'_>) -> Reply {
-        let way = match self.check_origin(request) {
-            Ok(way) => way,
-            Err(response) => return Reply::Response(response),
-        };
+        if let Err(response) = self.check_origin(request) {
+            return Reply::Response(response);
+        }
         let path = request.head.path;
         if request.port == METRICS_PORT && path != "/metrics" {
             return Reply::Response(Response::error(Status::NOT_FOUND, ONLY_METRICS));
@@ -380,12 +358,12 @@ impl Service for Api {
                 ..Response::error(Status::NO_CONTENT, "")
             },
             Route::Asset(asset) => asset.response(request.head.if_none_match),
-            Route::Page(page) => return self.page(now, page, request, way),
-            Route::Command(path) => return self.command(now, path, request, way),
-            Route::Image(name) => return self.store(now, Upload::Image, name, request, way),
-            Route::Secret(name) => return self.store(now, Upload::Secret, name, request, way),
-            Route::Registry(path) => return self.serve_image(now, path, request, way),
-            Route::Live => return self.watch(now, request, way),
+            Route::Page(page) => return self.page(now, page, request),
+            Route::Command(path) => return self.command(now, path, request),
+            Route::Image(name) => return self.store(now, Upload::Image, name, request),
+            Route::Secret(name) => return self.store(now, Upload::Secret, name, request),
+            Route::Registry(path) => return self.serve_image(now, path, request),
+            Route::Live => return self.watch(now, request),
             Route::Terminal => return self.start_terminal(now, request),
             Route::Server => {
                 Response::error(Status::BAD_REQUEST, "only OPTIONS can be used with *")

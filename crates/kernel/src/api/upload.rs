@@ -1,7 +1,6 @@
 //! Files by HTTP: uploads of images and secrets, and images for other nodes.
 
 use super::line;
-use super::origin::Way;
 use super::service::Api;
 use super::worker::Worker;
 use crate::base::time::Instant;
@@ -31,9 +30,8 @@ impl Api {
         upload: Upload,
         name: &str,
         request: &Request<'_>,
-        way: Way,
     ) -> Reply {
-        let asker = match self.asker_of(now, request, way) {
+        let asker = match self.asker_of(now, request) {
             Ok(asker) => asker,
             Err(reply) => return reply,
         };
@@ -69,14 +67,8 @@ impl Api {
     }
 
     /// The part of the OCI distribution protocol that `containers pull` needs.
-    pub(super) fn serve_image(
-        &mut self,
-        now: Instant,
-        path: &str,
-        request: &Request<'_>,
-        way: Way,
-    ) -> Reply {
-        let asker = match self.asker_of(now, request, way) {
+    pub(super) fn serve_image(&mut self, now: Instant, path: &str, request: &Request<'_>) -> Reply {
+        let asker = match self.asker_of(now, request) {
             Ok(asker) => asker,
             Err(reply) => return reply,
         };

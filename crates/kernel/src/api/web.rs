@@ -1,13 +1,13 @@
 //! The HTTP server with its service, and their entry in the roster.
 
-use super::{Api, Denied, is_user_network_host};
+use super::{Api, Denied};
 use crate::base::asker::Asker;
 use crate::base::console::Console;
 use crate::base::log::Level;
 use crate::base::measurement::Visit;
 use crate::base::metric::Usage;
 use crate::base::subject::Subject;
-use crate::base::time::{Duration, Instant};
+use crate::base::time::Instant;
 use crate::limits::{API_WORKERS_MAX, HTTP_CONNECTIONS_MAX};
 use crate::net::http::{ApiView, IDLE_TIME, RequestRecord, Server};
 use crate::net::network::Network;
@@ -35,33 +35,30 @@ pub const METRICS_PORT: u16 = 9100;
 pub const PORTS: [u16; 2] = [HTTP_PORT, METRICS_PORT];
 /// What one HTTP/3 connection may ask at the same time; it leaves places for other clients.
 const HTTP3_REQUESTS: usize = HTTP_CONNECTIONS_MAX / 4;
-/// How often it is looked who the gateways are when no neighbour has said anything.
-const TRUST_PERIOD: Duration = Duration::from_millis(100);
 
 pub struct Web {
     server: Server,
     api: Api,
     ports: ServicePorts,
     is_open: bool,
-    trust_at: Instant,
-    /// What the neighbours had said by then: the first request comes right behind the
-    /// gateway's hardware address.
-    trust_news: u64,
 }
 
 impl Web {
     fn new(around: &Around) -> Self {
         let config = &around.boot().config;
         let routes = around.routes().collect();
-        let mut api = Api::new(config.token.clone(), config.hosts.clone(), routes);
+        let mut api = Api::new(
+            config.token.clone(),
+            config.is_api_open,
+            config.hosts.clone(),
+            routes,
+        );
         api.file_bytes_max = Containers::file_bytes_max(around);
         Self {
             server: Server::new(&PORTS),
             api,
             ports: ServicePorts::default(),
             is_open: false,
-            trust_at: Instant::ZERO,
-            trust_news: 0,
         }
     }
 
@@ -76,23 +73,6 @@ impl Web {
             .try_for_each(|port| network.open_service(&mut self.ports, port, IDLE_TIME))?;
         network.open_tls(HTTPS_PORT, TlsPort::Beside(HTTP_PORT, Alpn::Http1))?;
         network.open_http3(HTTPS_PORT, HTTP_PORT, HTTP3_REQUESTS)
-    }
-
-    /// Looks anew who may look without a token.
-    fn renew_trust(&mut self, now: Instant, network: &Network) {
-        let news = network.neighbour_news();
-        if now < self.trust_at && news == self.trust_news {
-            return;
-        }
-        self.trust_news = news;
-        self.trust_at = now + TRUST_PERIOD;
-        let trust = self.api.trust_mut();
-        trust.clear();
-        network.visit_gateways(&mut |gateway, hardware| {
-            if is_user_network_host(gateway, hardware) {
-                trust.add(gateway);
-            }
-        });
     }
 
     /// Who was not let in has an entry.
@@ -173,7 +153,6 @@ impl Subsystem for Web {
                 if is_listening && let Err(reason) = self.open(network) {
                     around.note(Level::Error, "http", format_args!("{reason}"));
                 }
-                self.renew_trust(now, network);
                 let local_name = network.mdns.responder().and_then(|it| it.claimed());
                 if self.api.local_name.as_deref() != local_name {
                     self.api.local_name = local_name.map(Into::into);

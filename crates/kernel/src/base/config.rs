@@ -95,6 +95,8 @@ pub struct Config {
     pub token: Option<Token>,
     /// Names by which reverse proxies offer the page.
     pub hosts: HostNames,
+    /// May HTTP clients read without the token?
+    pub is_api_open: bool,
     /// Is a TPM used, if there is one?
     pub is_tpm_used: bool,
     /// What the owner of the TPM proves to know; without it nothing is stored there.
@@ -165,6 +167,7 @@ impl Config {
             services: ServiceSet::NONE,
             token: None,
             hosts: Vec::new(),
+            is_api_open: false,
             is_tpm_used: true,
             tpm_owner: None,
             disk_key: None,
@@ -237,6 +240,7 @@ impl Config {
             "dns-tls" => self.dns_tls = parse_server_name(value)?,
             "mdns" => self.has_mdns = parse_on(value)?,
             "ntp-key" => self.time_key = Some(TimeKey::parse(value)?),
+            "api" => self.is_api_open = parse_api(value)?,
             "hosts" => self.hosts = parse_hosts(value)?,
             "ntp" => self.time_servers = parse_time_servers(value)?,
             "token" => self.token = Some(Token::parse(value)?),

@@ -13,7 +13,7 @@ pub enum Subject {
     Console(Seat),
     /// A client that has shown the token.
     Api,
-    /// A client of the machine's own host that has shown none.
+    /// A client that has shown none.
     Visitor,
     /// A client that has logged in with an authorised key.
     Ssh,

@@ -152,8 +152,6 @@ pub struct Neighbours {
     displaced: Option<Waiting>,
     /// Strangers make us ask for whom they like, so questions are bounded.
     questions: TokenBucket,
-    /// How often an address was heard of or forgotten.
-    news: u64,
 }
 
 impl Neighbours {
@@ -166,13 +164,7 @@ impl Neighbours {
             refused: 0,
             displaced: None,
             questions: TokenBucket::new(QUESTIONS_PER_S, NEIGHBOURS_ASKED_MAX as u64),
-            news: 0,
         }
-    }
-
-    /// Another number than before when somebody's hardware address may have changed.
-    pub const fn news(&self) -> u64 {
-        self.news
     }
 
     /// Where to send a packet, and what is to be done if that is not known.
@@ -241,7 +233,6 @@ impl Neighbours {
         if !claim.hardware.is_unicast() || claim.hardware.0 == [0; 6] {
             return None;
         }
-        self.news += 1;
         if let Some(entry) = self.find(claim.interface, claim.address) {
             return entry.on_claim(now, &claim);
         }
@@ -389,7 +380,6 @@ impl Neighbours {
     }
 
     fn remove(&mut self, index: usize) -> Option<Neighbour> {
-        self.news += 1;
         let entry = self.entries.remove(index)?;
         self.keys.remove(index);
         Some(entry)

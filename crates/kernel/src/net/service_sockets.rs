@@ -251,26 +251,6 @@ impl Network {
         }
         servers
     }
-
-    /// Another number than before when `visit_gateways` may say something else.
-    pub const fn neighbour_news(&self) -> u64 {
-        self.stack.neighbours.news()
-    }
-
-    /// Routers whose hardware addresses are known.
-    pub fn visit_gateways(&self, visit: &mut dyn FnMut(IpAddr, [u8; 6])) {
-        for route in self.stack.routes.iter() {
-            let Some(gateway) = route.gateway else {
-                continue;
-            };
-            self.stack.neighbours.visit(&mut |neighbour| {
-                let is_it = (neighbour.interface, neighbour.address) == (route.interface, gateway);
-                if let (true, Some(hardware)) = (is_it, neighbour.hardware) {
-                    visit(gateway, hardware.0);
-                }
-            });
-        }
-    }
 }
 
 /// UDP sockets of the kernel.

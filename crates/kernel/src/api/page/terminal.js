@@ -14,7 +14,7 @@ let interrupt = new AbortController();
 // Words apart by blanks; quotation marks keep blanks in a word.
 const wordsOf = (line) => [...line.matchAll(/"([^"]*)"|'([^']*)'|(\S+)/g)].map((word) => word[1] ?? word[2] ?? word[3]);
 
-// Looking needs no token at the machine's own host. What changes something is sent only when
+// Looking needs no token with api=open. What changes something is sent only when
 // the node says that looking is not enough.
 async function answerTo(words, interrupted) {
   const signal = AbortSignal.any([interrupted, AbortSignal.timeout(65000)]);

@@ -94,11 +94,21 @@ fn each_way_to_fail_has_its_status() {
 }
 
 #[test]
-fn looking_is_free_at_the_host_and_everything_else_takes_the_token() {
+fn no_address_replaces_the_token() {
+    let mut rig = Rig::with_access("correct-horse", false, |_, _| None);
+    for from in ["127.0.0.1", "::1", "10.0.2.2", "fec0::2", "192.0.2.7"] {
+        for path in ["/api/v1/mem", "/numbers", "/metrics", "/live", "/v2/a"] {
+            let answer = rig.ask_from(from.parse().unwrap(), &format!("GET {path}"), "", "");
+            assert_eq!(status(&answer), 401, "{from} {path}");
+        }
+    }
+}
+
+#[test]
+fn reading_is_free_with_an_open_api_and_everything_else_takes_the_token() {
     let mut rig = rig();
     let mut ask = |from, first, headers| status(&rig.ask_from(from, first, headers, ""));
     assert_eq!(ask(HOST, "GET /api/v1/mem", ""), 200);
-    assert_eq!(ask(OTHER, "GET /api/v1/mem", ""), 401);
     assert_eq!(ask(OTHER, "GET /api/v1/mem", TOKEN), 200);
     assert_eq!(ask(HOST, "POST /api/v1/poweroff", ""), 401);
     assert_eq!(ask(HOST, "POST /api/v1/poweroff", WRONG), 401);
@@ -112,12 +122,15 @@ fn looking_is_free_at_the_host_and_everything_else_takes_the_token() {
     assert_eq!(ask(HOST, "POST /api/v1/forbidden", TOKEN), 403);
     // The page itself says nothing of the machine.
     assert_eq!(ask(OTHER, "GET /", ""), 200);
-    for (from, first) in [(OTHER, "GET /api/v1/mem"), (HOST, "GET /api/v1/audit/tail")] {
+    for (from, first) in [
+        (OTHER, "POST /api/v1/mem"),
+        (HOST, "GET /api/v1/audit/tail"),
+    ] {
         let missing = rig.ask_from(from, first, "", "");
         assert!(missing.contains("WWW-Authenticate: Bearer realm=\"rayos\"\r\n"));
     }
     let counters = rig.api.counters();
-    assert_eq!((counters.without_token, counters.wrong_token), (3, 1));
+    assert_eq!((counters.without_token, counters.wrong_token), (2, 1));
 }
 
 #[test]
@@ -183,11 +196,7 @@ fn a_reverse_proxy_with_a_trusted_name_passes_everything_on() {
             ask(post, host, "Origin: https://evil.example\r\n", TOKEN),
             403
         );
-        // Whoever is behind the proxy is not at our own host.
-        assert_eq!(ask("GET /api/v1/mem", host, origin, ""), 401);
     }
-    assert_eq!(ask("GET /api/v1/mem", "rayos.example.com", "", ""), 401);
-    assert_eq!(ask("GET /api/v1/mem", "10.0.2.15", "", ""), 200);
     assert_eq!(ask(post, "evil.example", origin, TOKEN), 421);
 }
 
@@ -323,8 +332,6 @@ fn a_path_of_a_subsystem_says_what_its_command_says() {
     assert_eq!(status(&answer), 200);
     assert!(answer.contains("Content-Type: text/plain\r\n"), "{answer}");
     assert_eq!(body(&answer), "{\"line\":\"mem | text\"}\n");
-    // Nobody gets more there than by the command itself.
-    assert_eq!(status(&rig.ask_from(OTHER, "GET /numbers", "", "")), 401);
     assert_eq!(status(&rig.ask("POST /numbers")), 405);
 }
 

@@ -1,7 +1,7 @@
 //! A server, its service, and somebody who plays the sessions.
 
+use crate::api::Api;
 use crate::api::web::{HTTP_PORT, PORTS};
-use crate::api::{Api, Trust};
 use crate::base::asker::Asker;
 use crate::base::config::HostNames;
 use crate::base::fixed::Text;
@@ -60,12 +60,20 @@ pub struct Rig {
 }
 
 impl Rig {
+    /// With `api=open`.
     pub fn new(token: &str, play: Play) -> Self {
+        Self::with_access(token, true, play)
+    }
+
+    pub fn with_access(token: &str, is_open: bool, play: Play) -> Self {
         let mut hosts = HostNames::new();
         hosts.push(Text::cut_from("rayos.example.com")).unwrap();
-        let mut api = Api::new(Token::parse(token).ok(), hosts, std::vec![&PAGE, &METRICS]);
-        let trust: &mut Trust = api.trust_mut();
-        trust.add(HOST);
+        let api = Api::new(
+            Token::parse(token).ok(),
+            is_open,
+            hosts,
+            std::vec![&PAGE, &METRICS],
+        );
         Self {
             now: Instant::ZERO,
             server: Server::new(&PORTS),

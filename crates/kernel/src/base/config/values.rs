@@ -65,6 +65,14 @@ pub(super) fn parse_store(value: &str) -> Result<bool, &'static str> {
     }
 }
 
+pub(super) fn parse_api(value: &str) -> Result<bool, &'static str> {
+    match value {
+        "open" => Ok(true),
+        "token" => Ok(false),
+        _ => Err("must be open or token"),
+    }
+}
+
 pub(super) fn parse_url(value: &str) -> Result<Text<URL_BYTES_MAX>, &'static str> {
     let url = Text::cut_from(value);
     let has_scheme = value.starts_with("http://") || value.starts_with("https://");

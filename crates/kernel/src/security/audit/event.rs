@@ -107,7 +107,7 @@ impl Event {
             .text(format_args!("wrong token"))
     }
 
-    /// A client without a token tried to change something, or connected from a remote address.
+    /// A client without a token asked for something that needs it.
     pub fn no_token(subject: Subject, from: fmt::Arguments<'_>) -> Self {
         Self::from_outside(Verb::LogIn, from)
             .by(subject)
