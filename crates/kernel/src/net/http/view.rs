@@ -15,7 +15,7 @@ pub struct RequestRecord {
     pub peer: IpAddr,
     /// `None` when it was not understood.
     pub method: Option<Method>,
-    /// Without what stands behind a question mark.
+    /// Without the query and the arguments of a command.
     pub path: Text<HTTP_PATH_SHOWN>,
     pub status: Status,
     /// From the request's last byte to the answer's last byte.

@@ -293,6 +293,15 @@ fn read(
     Read::Request(end, service.request(now, &request))
 }
 
+/// The part of a path that records and traces show to other clients: at most three segments, as in `/api/v1/kv`, and
+/// nothing after an escape, which may be a separator.
+fn without_arguments(path: &str) -> &str {
+    let path = path.split('%').next().unwrap_or_default();
+    path.match_indices('/')
+        .nth(3)
+        .map_or(path, |(end, _)| &path[..end])
+}
+
 impl Exchange {
     /// Where a file was not taken whole, nobody knows the beginning of the next request.
     pub(super) const fn keeps_alive(&self) -> bool {
@@ -303,7 +312,7 @@ impl Exchange {
     fn begin(&mut self, head: &RequestHead<'_>, now: Instant, spans: &mut Spans) {
         self.began = now;
         self.method = Some(head.method);
-        self.path = redacted(head.path);
+        self.path = redacted(without_arguments(head.path));
         self.keeps_alive = head.keeps_alive;
         self.is_version_1_1 = head.is_version_1_1;
         self.alt_svc = head.host.map(AltSvc::of);
