@@ -21,7 +21,7 @@ impl Session {
         let Some(asked) = &self.asked else { return };
         let (took, may_repeat) = (now.since(asked.since), asked.may_repeat());
         match answer.status {
-            101 if asked.upgrades => {
+            101 => {
                 self.stage = Stage::Joined(link, Pipe::default());
                 return;
             }
@@ -89,7 +89,9 @@ impl Session {
         let has_ended = is_over && is_stream && streams.failure(link.server).is_none();
         if answer.body.is_done() || has_ended {
             let stays = asked.keeps_alive && asked.body.is_done() && !is_stream;
-            let keeps_server = answer.keeps_alive && asked.body.is_done() && !is_over;
+            // The next request must not continue one that was answered early.
+            let is_sent = asked.sent == asked.head.len() && asked.body.is_done();
+            let keeps_server = answer.keeps_alive && is_sent && !is_over;
             let key = (asked.service, link.backend);
             if let Some(service) = around.registry.get(asked.service)
                 && let Some(backend) = service.group.get(link.backend)

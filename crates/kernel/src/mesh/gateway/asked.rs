@@ -54,13 +54,19 @@ impl Asked {
         }
     }
 
-    /// Passes on what has arrived of the body; says how much.
+    /// Sends the rest of the head, then what has arrived of the body. Returns the number of body bytes.
     pub fn pass(
         &mut self,
         (client, server): (StreamId, StreamId),
         registry: &mut Registry,
         streams: &mut dyn Streams,
     ) -> Result<usize, BadChunk> {
+        if let Some(rest @ [_, ..]) = self.head.get(self.sent..) {
+            self.sent += streams.write(server, rest);
+        }
+        if self.sent < self.head.len() {
+            return Ok(0);
+        }
         let mut keep = |bytes: &[u8]| self.copy.iter_mut().for_each(|copy| copy.extend(bytes));
         let passed = self.body.pass(client, server, streams, &mut keep)?;
         if self.body.is_done() {

@@ -136,15 +136,32 @@ impl<'a> Request<'a> {
             ));
         }
         let host = host.unwrap_or(Ok("")).map_err(|_| MALFORMED)?;
+        let mut upgrades = fields.upgrades;
+        for header in headers.iter_mut() {
+            if let Some(named) = named.filter(|_| header.name.eq_ignore_ascii_case("host")) {
+                // The instance must see the host by which the request was routed (RFC 9112, 3.2.2).
+                header.value = named.as_bytes();
+            } else if header.name.eq_ignore_ascii_case("upgrade") {
+                // A tunnel that speaks HTTP/2 would carry requests past all routes and rate limits.
+                upgrades &= !header
+                    .value
+                    .windows(3)
+                    .any(|it| it.eq_ignore_ascii_case(b"h2c"));
+            }
+        }
         Ok(Some(Self {
-            method: parsed.method.ok_or(MALFORMED)?,
+            // After CONNECT, the instance would take other clients' requests for data of a tunnel.
+            method: parsed
+                .method
+                .filter(|it| *it != "CONNECT")
+                .ok_or(MALFORMED)?,
             target,
             host: without_port(named.unwrap_or(host).trim()),
             headers,
             body: fields.body().unwrap_or(Body::NONE),
             is_version_1_1,
             keeps_alive: !fields.closes && (is_version_1_1 || fields.keeps_alive),
-            upgrades: fields.upgrades,
+            upgrades,
             is_https: false,
             length,
         }))
@@ -236,6 +253,9 @@ impl<'a> Response<'a> {
         };
         let status = parsed.code.ok_or(MALFORMED)?;
         let fields = Fields::read(parsed.headers).ok_or(MALFORMED)?;
+        if fields.is_chunked && parsed.version != Some(1) {
+            return Err(MALFORMED);
+        }
         let mut headers = Headers::new();
         headers
             .extend_from_slice(parsed.headers)
@@ -339,11 +359,12 @@ mod tests {
     fn headers_of_one_connection_stay_behind() {
         let head = "GET http://a.mesh/x HTTP/1.1\r\nHost: b\r\nConnection: close, X-Own\r\nX-Own: 1\r\nUpgrade: h2c\r\nAccept: */*\r\n\r\n";
         let expected =
-            "GET /x HTTP/1.1\r\nHost: b\r\nAccept: */*\r\nX-Forwarded-For: 10.0.0.9\r\n\r\n";
+            "GET /x HTTP/1.1\r\nHost: a.mesh\r\nAccept: */*\r\nX-Forwarded-For: 10.0.0.9\r\n\r\n";
         assert_eq!(passed(head), expected);
         let head = "GET / HTTP/1.1\r\nHost: b\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n";
         let told = passed(head);
         assert!(told.contains("Upgrade: websocket\r\nConnection: upgrade\r\n"));
+        assert!(!passed(&head.replace("websocket", "websocket, H2C")).contains("pgrade"));
     }
 
     #[test]
@@ -373,6 +394,7 @@ mod tests {
         }
         let old = b"POST / HTTP/1.0\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n";
         assert!(Request::parse(old).is_err());
+        assert!(Request::parse(b"CONNECT / HTTP/1.1\r\nHost: a\r\n\r\n").is_err());
         assert!(Request::parse(b"GET / HTTP/1.1\r\n\r\n").is_err());
         assert!(matches!(Request::parse(b"GET / HTTP/1.1\r\nHo"), Ok(None)));
         let long = [b"GET /".as_slice(), &[b'a'; HTTP_HEADER_BYTES_MAX]].concat();

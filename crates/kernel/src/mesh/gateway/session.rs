@@ -291,23 +291,17 @@ impl Session {
     ) -> Option<Next> {
         let (now, server) = (around.now, link.server);
         let asked = self.asked.as_mut()?;
-        let rest = asked.head.get(asked.sent..).unwrap_or_default();
-        asked.sent += streams.write(server, rest);
-        let mut has_more = false;
-        if asked.sent == asked.head.len() {
-            let passed = asked.pass((self.client, server), around.registry, streams);
-            asked.has_begun |= passed != Ok(0);
-            if passed.is_err() {
-                self.let_go(link, around, streams);
-                self.refuse(Refusal(Status::BAD_REQUEST, "the body is malformed"));
-                return None;
-            }
-            if passed != Ok(0) {
-                // The instance has its time for the answer once it has the request.
-                asked.since = now;
-                has_more = !asked.body.is_done();
-            }
+        let Ok(passed) = asked.pass((self.client, server), around.registry, streams) else {
+            self.let_go(link, around, streams);
+            self.refuse(Refusal(Status::BAD_REQUEST, "the body is malformed"));
+            return None;
+        };
+        if passed > 0 {
+            asked.has_begun = true;
+            // The instance has its time for the answer once it has the request.
+            (asked.since, self.moved) = (now, now);
         }
+        let has_more = passed > 0 && !asked.body.is_done();
         let awaits_body = !asked.body.is_done() && streams.readable(self.client).is_empty();
         if awaits_body && streams.state(self.client) != StreamState::Open {
             self.let_go(link, around, streams);
@@ -323,6 +317,7 @@ impl Session {
                 return Ok(None);
             };
             let connection = match answer.status {
+                101 if !asked.upgrades => return Err("it switched protocols without being asked"),
                 100..200 => "",
                 _ => asked.connection(&answer.body),
             };

@@ -350,3 +350,61 @@ fn a_client_can_neither_claim_tls_nor_open_a_breaker_with_long_answers() {
     let web = lab.gateway.registry.named("web").expect("it exists");
     assert_eq!((web.group.healthy(lab.now), web.counters.errors), (1, 4));
 }
+
+#[test]
+fn ambiguous_chunk_lines_are_not_forwarded() {
+    let is_forwarded = |body: &str| {
+        let mut lab = Lab::new("");
+        let client = lab.ask("POST / HTTP/1.1\r\nHost: web\r\nTransfer-Encoding: chunked\r\n\r\n");
+        let server = lab.server(1);
+        lab.heard(server);
+        lab.say(client, body);
+        let is_refused = lab.heard(client).starts_with("HTTP/1.1 400");
+        assert_eq!(lab.heard(server), if is_refused { "" } else { body });
+        !is_refused
+    };
+    let valid = "1 ;a=\"b c\"\r\nx\r\n0\r\nSum: 1\r\n\r\n";
+    assert!(is_forwarded(valid));
+    for (at, _) in valid.match_indices(['\r', '\n']).take(9) {
+        assert!(
+            !is_forwarded(&[&valid[..at], &valid[at + 1..]].concat()),
+            "{at}"
+        );
+    }
+    for body in [
+        "1 2\r\n",
+        "1;\0\r\n",
+        "1;a=\"\r\n",
+        "1;a=\"\\\"\r\n",
+        "0\r\n \r\n",
+        "0\r\nGET /a:b HTTP/1.1\r\n",
+    ] {
+        assert!(!is_forwarded(body), "{body:?}");
+    }
+}
+
+#[test]
+fn a_connection_with_half_a_request_is_not_reused() {
+    let mut lab = Lab::new("");
+    // The forwarded head is longer than this.
+    lab.streams.window = OK.len();
+    let client = lab.ask(GET);
+    let server = lab.server(1);
+    lab.say(server, OK);
+    assert_eq!(lab.heard(client), OK);
+    assert_eq!(lab.gateway.idle.len(), 0);
+}
+
+#[test]
+fn an_ambiguous_response_is_not_forwarded() {
+    for response in [
+        "HTTP/1.1 101 Switching\r\n\r\n",
+        "HTTP/1.0 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n",
+    ] {
+        let mut lab = Lab::new("");
+        let client = lab.ask(POST);
+        let server = lab.server(1);
+        lab.say(server, response);
+        assert!(lab.heard(client).starts_with("HTTP/1.1 502"), "{response}");
+    }
+}

@@ -1,5 +1,8 @@
 //! Decodes a chunked body as it arrives (RFC 9112, 7.1).
+//!
+//! The mesh forwards chunk lines unchanged, so this accepts only lines whose end every server finds at the same byte.
 
+use super::head::is_token;
 use crate::limits::HTTP_HEADER_BYTES_MAX;
 use serde::{Deserialize, Serialize};
 
@@ -22,6 +25,11 @@ enum Place {
     TrailerStart,
     Trailer,
     Done,
+    /// White space between the size and an extension or the end of the line.
+    AfterSize,
+    /// A quoted string in an extension.
+    Quoted,
+    TrailerName,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -68,7 +76,10 @@ impl Chunked {
     }
 
     pub fn is_in_trailers(&self) -> bool {
-        matches!(self.place, Place::TrailerStart | Place::Trailer)
+        matches!(
+            self.place,
+            Place::TrailerStart | Place::TrailerName | Place::Trailer
+        )
     }
 
     pub fn is_done(&self) -> bool {
@@ -100,8 +111,9 @@ impl Chunked {
     }
 
     fn take_mark(&mut self, byte: u8) -> Result<(), BadChunk> {
-        // A carriage return is part of an end of line, and of nothing else.
-        if self.has_return && byte != b'\n' {
+        // CR and LF occur only as a pair.
+        let is_control = byte.is_ascii_control() && !matches!(byte, b'\r' | b'\n' | b'\t');
+        if is_control || self.has_return != (byte == b'\n') {
             return Err(BadChunk);
         }
         if byte == b'\r' {
@@ -110,11 +122,16 @@ impl Chunked {
         }
         self.has_return = false;
         self.place = match (self.place, byte) {
-            (Place::Size { digits: 1.. } | Place::Extension, b'\n') => match self.left {
-                0 => Place::TrailerStart,
-                _ => Place::Data,
-            },
-            (Place::Size { digits: 1.. }, b';' | b' ' | b'\t') => Place::Extension,
+            (Place::Size { digits: 1.. } | Place::AfterSize | Place::Extension, b'\n') => {
+                match self.left {
+                    0 => Place::TrailerStart,
+                    _ => Place::Data,
+                }
+            }
+            (Place::Size { digits: 1.. } | Place::AfterSize, b';') => Place::Extension,
+            (Place::Size { digits: 1.. } | Place::AfterSize, b' ' | b'\t') => {
+                self.ignore(Place::AfterSize)?
+            }
             (Place::Size { digits }, _) if digits < SIZE_DIGITS_MAX => {
                 let digit = char::from(byte).to_digit(16).ok_or(BadChunk)?;
                 self.left = self.left * 16 + u64::from(digit);
@@ -126,8 +143,15 @@ impl Chunked {
                 Place::Size { digits: 0 }
             }
             (Place::TrailerStart, b'\n') => Place::Done,
-            (Place::Extension, _) => self.ignore(Place::Extension)?,
-            (Place::TrailerStart | Place::Trailer, _) => self.ignore(Place::Trailer)?,
+            // Servers disagree on escapes, and so on where a quoted string ends.
+            (Place::Quoted, b'\n' | b'\\') => return Err(BadChunk),
+            (Place::Extension, b'"') => self.ignore(Place::Quoted)?,
+            (Place::Quoted, b'"') => self.ignore(Place::Extension)?,
+            (Place::TrailerName, b':') => self.ignore(Place::Trailer)?,
+            (Place::TrailerStart | Place::TrailerName, _) if is_token(&[byte]) => {
+                self.ignore(Place::TrailerName)?
+            }
+            (Place::Extension | Place::Quoted | Place::Trailer, _) => self.ignore(self.place)?,
             _ => return Err(BadChunk),
         };
         Ok(())

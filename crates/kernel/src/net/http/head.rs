@@ -368,6 +368,12 @@ impl<'a> Fields<'a> {
     }
 }
 
+/// RFC 9110, 5.6.2.
+pub fn is_token(word: &[u8]) -> bool {
+    let is_valid = |byte: &u8| byte.is_ascii_alphanumeric() || b"-!#$%&'*+.^_`|~".contains(byte);
+    !word.is_empty() && word.iter().all(is_valid)
+}
+
 fn is_web(scheme: &str) -> bool {
     scheme.eq_ignore_ascii_case("http") || scheme.eq_ignore_ascii_case("https")
 }

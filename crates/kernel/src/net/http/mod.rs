@@ -26,7 +26,7 @@ pub use client::{Fetch, FetchAround, FetchError, Fetched, Host, Posted, Url};
 pub use connection::IDLE_TIME;
 pub use date::{DateLine, HttpDate};
 pub use escapes::unescape;
-pub use head::{BAD_CHUNK, Problem, find_end, parse_head};
+pub use head::{BAD_CHUNK, Problem, find_end, is_token, parse_head};
 pub use request::{Framing, Method, Request, RequestHead};
 pub use response::{Body, FOR_NOW, JSON, Response};
 pub use server::Server;

@@ -3,6 +3,7 @@
 //! Invariant: no field can add a line to the text or move the end of the message. `None` means malformed.
 
 use super::hpack::Fields;
+use crate::net::http::is_token;
 use alloc::vec::Vec;
 
 /// Headers that HTTP/2 forbids (8.2.2).
@@ -178,12 +179,6 @@ fn append(text: &mut Vec<u8>, parts: &[&[u8]]) {
     for part in parts {
         text.extend_from_slice(part);
     }
-}
-
-/// RFC 9110, 5.6.2.
-fn is_token(word: &[u8]) -> bool {
-    let is_valid = |byte: &u8| byte.is_ascii_alphanumeric() || b"-!#$%&'*+.^_`|~".contains(byte);
-    !word.is_empty() && word.iter().all(is_valid)
 }
 
 pub fn number(digits: &[u8]) -> Option<u64> {

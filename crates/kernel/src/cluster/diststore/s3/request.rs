@@ -101,17 +101,14 @@ impl Request {
             request.query.insert(decode(name)?, decode(value)?);
         }
         for line in parsed.headers.iter() {
-            let value = str::from_utf8(line.value).ok()?.trim();
+            let value = str::from_utf8(line.value).ok()?.trim_ascii();
             let known = request.headers.entry(line.name.to_ascii_lowercase());
             known
                 .and_modify(|it| it.extend([",", value]))
                 .or_insert_with(|| value.into());
         }
-        request.length = request
-            .header("content-length")
-            .unwrap_or("0")
-            .parse()
-            .ok()?;
+        let length = request.header("content-length").unwrap_or("0");
+        request.length = length.parse().ok().filter(|_| !length.starts_with('+'))?;
         request.keeps_alive = parsed.version == Some(1)
             && request
                 .header("connection")

@@ -119,7 +119,8 @@ pub fn parse(bytes: &[u8]) -> Result<Option<AnswerHead<'_>>, BadAnswer> {
                 return Err(BadAnswer);
             }
         } else if is("content-length") {
-            let length: u64 = text.and_then(|text| text.parse().ok()).ok_or(BadAnswer)?;
+            let digits = text.filter(|_| header.value.iter().all(u8::is_ascii_digit));
+            let length: u64 = digits.and_then(|text| text.parse().ok()).ok_or(BadAnswer)?;
             if body_length
                 .replace(length)
                 .is_some_and(|other| other != length)
@@ -130,7 +131,8 @@ pub fn parse(bytes: &[u8]) -> Result<Option<AnswerHead<'_>>, BadAnswer> {
     }
     let end = match (status, is_chunked, body_length) {
         (204 | 304, ..) => BodyEnd::Length(0),
-        (_, true, _) => BodyEnd::Chunks(Chunked::new()),
+        (_, true, Some(_)) => return Err(BadAnswer),
+        (_, true, None) => BodyEnd::Chunks(Chunked::new()),
         (_, false, Some(length)) => BodyEnd::Length(length),
         (_, false, None) => BodyEnd::Stream,
     };
