@@ -258,13 +258,13 @@ impl Group {
         for backend in &mut self.backends {
             if backend.probe.is_none() && backend.check_at <= now && backend.duty != Duty::Offline {
                 backend.check_at = now + rules.interval;
-                backend.probe = Some(Probe::begin(
+                backend.probe = Probe::begin(
                     now,
                     (backend.address, &rules.protection),
                     rules.protocol,
                     &rules.check,
                     streams,
-                ));
+                );
             }
             let Some(probe) = &mut backend.probe else {
                 continue;
@@ -367,6 +367,23 @@ mod tests {
 
     fn at(seconds: u64) -> Instant {
         Instant::ZERO + Duration::from_secs(seconds)
+    }
+
+    #[test]
+    fn a_check_without_a_free_connection_changes_nothing() {
+        for is_reachable in [false, true] {
+            let rules = Rules {
+                check: Check::Connect,
+                ..Rules::default()
+            };
+            let (mut group, mut streams) = (group(rules, 1..=1), MemoryStreams::default());
+            streams.is_reachable = is_reachable;
+            for minute in 0..9 {
+                group.check(at(60 * minute), &mut streams);
+                assert_eq!(group.backends()[0].health.is_well, is_reachable);
+                streams.is_full = true;
+            }
+        }
     }
 
     #[test]

@@ -27,8 +27,8 @@ pub enum Check {
 pub type Problem = Text<48>;
 
 pub struct Probe {
-    /// Without one, it could not even begin.
-    stream: Result<StreamId, ConnectError>,
+    /// `None` if there is no route to the back end.
+    stream: Option<StreamId>,
     begun: Instant,
     request: Vec<u8>,
     sent: usize,
@@ -36,30 +36,32 @@ pub struct Probe {
 }
 
 impl Probe {
+    /// Returns `None` if this node has no free connection, which says nothing about the back end.
     pub fn begin(
         now: Instant,
         (to, protection): (Endpoint, &Protection),
         protocol: Protocol,
         check: &Check,
         streams: &mut dyn Streams,
-    ) -> Self {
+    ) -> Option<Self> {
         let request = match check {
             Check::Http { path, .. } => alloc::format!(
                 "GET {path} HTTP/1.1\r\nHost: {to}\r\nUser-Agent: RayOS\r\nConnection: close\r\n\r\n"
             ),
             _ => Default::default(),
         };
-        Self {
-            stream: match check {
-                Check::Http { .. } => protocol.connect(to, protection, None, streams),
-                // A stream on a connection that is already open would prove nothing.
-                _ => streams.connect_with(to, protection, Alpn::None),
-            },
+        let stream = match check {
+            Check::Http { .. } => protocol.connect(to, protection, None, streams),
+            // A stream on a connection that is already open would prove nothing.
+            _ => streams.connect_with(to, protection, Alpn::None),
+        };
+        (stream != Err(ConnectError::Full)).then(|| Self {
+            stream: stream.ok(),
             begun: now,
             request: request.into_bytes(),
             sent: 0,
             answer: Vec::new(),
-        }
+        })
     }
 
     pub fn deadline(&self) -> Instant {
@@ -73,11 +75,8 @@ impl Probe {
         check: &Check,
         streams: &mut dyn Streams,
     ) -> Option<Result<(), Problem>> {
-        let stream = match self.stream {
-            Ok(stream) => stream,
-            Err(ConnectError::Unreachable) => return Some(failed("network is unreachable")),
-            // That is this node's problem.
-            Err(ConnectError::Full) => return Some(Ok(())),
+        let Some(stream) = self.stream else {
+            return Some(failed("network is unreachable"));
         };
         let result = match streams.state(stream) {
             StreamState::Connecting => None,
@@ -98,7 +97,7 @@ impl Probe {
 
     /// Nobody wants to know any more.
     pub fn end(self, streams: &mut dyn Streams) {
-        if let Ok(stream) = self.stream {
+        if let Some(stream) = self.stream {
             streams.abort(stream);
             streams.release(stream);
         }
@@ -175,7 +174,8 @@ mod tests {
             Protocol::Http1,
             &check,
             &mut streams,
-        );
+        )
+        .unwrap();
         let server = streams.accept(80).expect("it has connected");
         assert_eq!(probe.step(Instant::ZERO, &check, &mut streams), None);
         assert!(
@@ -226,7 +226,8 @@ mod tests {
             Protocol::Http1,
             &check,
             &mut streams,
-        );
+        )
+        .unwrap();
         let late = probe.deadline();
         assert_eq!(probe.step(Instant::ZERO, &check, &mut streams), None);
         let result = probe.step(late, &check, &mut streams);

@@ -29,6 +29,8 @@ pub struct MemoryStreams {
     pub is_for_requests: bool,
     /// Are connections answered at all?
     pub is_reachable: bool,
+    /// Makes `connect` fail as if all connections were in use.
+    pub is_full: bool,
 }
 
 impl Default for MemoryStreams {
@@ -40,6 +42,7 @@ impl Default for MemoryStreams {
             run: usize::MAX,
             is_for_requests: false,
             is_reachable: true,
+            is_full: false,
         }
     }
 }
@@ -131,6 +134,7 @@ impl Streams for MemoryStreams {
 
     fn connect(&mut self, remote: Endpoint) -> Result<StreamId, ConnectError> {
         match self.is_reachable {
+            _ if self.is_full => Err(ConnectError::Full),
             true => Ok(self.dial(remote.port)),
             false => Err(ConnectError::Unreachable),
         }
