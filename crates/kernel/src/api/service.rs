@@ -52,6 +52,8 @@ const EVENTS: &str = "text/event-stream";
 const FIRST_WATCHER: Job = API_WORKERS_MAX;
 const TIMED_OUT: &[u8] =
     b"{\"command\":\"\",\"ok\":false,\"error\":\"the command timed out after 60 s\"}\n";
+const UPLOAD_STALLED: &[u8] =
+    b"{\"command\":\"\",\"ok\":false,\"error\":\"no data of the file arrived for 60 s\"}\n";
 
 pub struct Api {
     credentials: Credentials,
@@ -133,7 +135,11 @@ impl Api {
     pub fn on_time(&mut self, now: Instant) {
         self.retry_at = self.retry_at.filter(|at| now < *at);
         for worker in &mut self.workers {
-            self.counters.timed_out += u64::from(worker.on_time(now, TIMED_OUT));
+            let timeout = match worker.is_receiving() {
+                true => (End::UploadStalled, UPLOAD_STALLED),
+                false => (End::TimedOut, TIMED_OUT),
+            };
+            self.counters.timed_out += u64::from(worker.on_time(now, timeout));
         }
     }
 
@@ -407,9 +413,9 @@ impl Service for Api {
         }
     }
 
-    fn receive(&mut self, job: Job, bytes: &[u8]) {
+    fn receive(&mut self, now: Instant, job: Job, bytes: &[u8]) {
         if let Some(worker) = self.workers.get_mut(job) {
-            worker.receive(bytes);
+            worker.receive(now, bytes);
         }
     }
 
@@ -432,6 +438,7 @@ impl Service for Api {
 fn head(end: End, would_token_help: bool) -> AnswerHead {
     let mut headers = FOR_NOW;
     let status = match end {
+        End::UploadStalled => Status::REQUEST_TIMEOUT,
         End::TimedOut => Status::GATEWAY_TIMEOUT,
         End::Verdict(Verdict::Succeeded) => Status::OK,
         End::Verdict(Verdict::Failed) => Status::CONFLICT,

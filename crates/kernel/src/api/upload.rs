@@ -50,7 +50,10 @@ impl Api {
         if length > bytes_max {
             return refused(Status::CONTENT_TOO_LARGE, too_long);
         }
-        let Some(index) = self.workers.iter().position(Worker::is_free) else {
+        // An upload may take any time, so one worker is kept for commands.
+        let uploads = self.workers.iter().filter(|it| it.is_receiving()).count();
+        let free = self.workers.iter().position(Worker::is_free);
+        let Some(index) = free.filter(|_| uploads + 1 < self.workers.len()) else {
             return Reply::Wait;
         };
         let name = name.replace('/', "%2F");

@@ -23,7 +23,7 @@ const ENQ: u8 = 0x05;
 const STX: u8 = 0x02;
 const ETX: u8 = 0x03;
 
-/// A command may run so long.
+/// A command may run so long, and an upload may pause so long.
 const COMMAND_TIME: Duration = Duration::from_secs(60);
 /// The answer to `poweroff` gets so long to leave the machine.
 const SETTLE_TIME: Duration = Duration::from_millis(200);
@@ -44,6 +44,7 @@ enum Place {
 pub enum End {
     Verdict(Verdict),
     TimedOut,
+    UploadStalled,
 }
 
 pub struct Worker {
@@ -130,7 +131,12 @@ impl Worker {
         has_memory
     }
 
-    pub fn receive(&mut self, bytes: &[u8]) {
+    pub const fn is_receiving(&self) -> bool {
+        self.file_left > 0
+    }
+
+    pub fn receive(&mut self, now: Instant, bytes: &[u8]) {
+        self.busy_until = Some(now + COMMAND_TIME);
         let count = bytes.len().min(self.file_left);
         if self.file.capacity() > 0 {
             self.file.extend_from_slice(&bytes[..count]);
@@ -218,7 +224,7 @@ impl Worker {
     }
 
     /// Says whether the command has run too long; then `error` is its answer.
-    pub fn on_time(&mut self, now: Instant, error: &[u8]) -> bool {
+    pub fn on_time(&mut self, now: Instant, (end, error): (End, &[u8])) -> bool {
         let is_settled = |released| now >= released + SETTLE_TIME;
         self.released = self.released.filter(|released| !is_settled(*released));
         let is_late = self.busy_until.is_some_and(|deadline| deadline <= now);
@@ -228,7 +234,7 @@ impl Worker {
         self.answer.clear();
         self.answer.push_some(error);
         self.content_type = JSON;
-        self.end = Some(End::TimedOut);
+        self.end = Some(end);
         self.is_away = true;
         true
     }

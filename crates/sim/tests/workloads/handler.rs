@@ -203,3 +203,19 @@ fn requests_and_unread_responses_count_as_memory() {
     let held = server.0.memory_bytes();
     assert!((50_000..256 << 10).contains(&held), "{held}");
 }
+
+#[test]
+fn a_slow_upload_completes_and_a_trickle_does_not() {
+    let mut server = Server::new();
+    let (slow, trickle) = (server.connect(), server.connect());
+    let request = post(&"a".repeat(40_000));
+    server.say(trickle, &request[..100]);
+    let mut response = String::new();
+    for (round, piece) in (0..).zip(request.as_bytes().chunks(2000)) {
+        server.set_seconds(5 * round);
+        response += &server.say(slow, piece);
+        server.say(trickle, "a");
+    }
+    expect(&response, "HTTP/1.1 200");
+    assert!(server.connection(trickle).is_closed);
+}

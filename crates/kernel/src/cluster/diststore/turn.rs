@@ -162,7 +162,7 @@ impl Running {
         drop(self.engine);
         let network = around.get_mut::<Network>();
         network.with_open_streams(now, &self.ports, |streams| {
-            self.server.step(&node, streams, 0)
+            self.server.step(now, &node, streams, 0)
         });
         network.close_service(&mut self.ports, s3::PORT);
         let volumes = &mut around.get_mut::<Storage>().volumes;

@@ -53,7 +53,7 @@ pub trait Service {
     fn consume(&mut self, job: Job, count: usize);
 
     /// The next bytes of a file that comes with the request that the job answers.
-    fn receive(&mut self, job: Job, bytes: &[u8]);
+    fn receive(&mut self, now: Instant, job: Job, bytes: &[u8]);
 
     /// The head of a `Reply::Stream` is out: the stream is the service's now.
     fn open(&mut self, now: Instant, job: Job, stream: StreamId);

@@ -99,6 +99,29 @@ impl Exchange {
         self.socket.borrow_mut().is_signed = true;
     }
 
+    /// Waits until `check` finds something. For an admitted request, the timeout restarts whenever bytes move.
+    async fn wait<T>(
+        &self,
+        timeout: Duration,
+        mut check: impl FnMut(&mut Socket) -> Option<T>,
+    ) -> Handled<T> {
+        let mut deadline = self.node.now() + timeout;
+        while self.node.now() < deadline {
+            if let Some(found) = self
+                .node
+                .until(deadline, || check(&mut self.socket.borrow_mut()))
+                .await
+            {
+                return Ok(found);
+            }
+            let socket = self.socket.borrow();
+            if socket.is_signed {
+                deadline = socket.active_at + timeout;
+            }
+        }
+        Err(TIMEOUT)
+    }
+
     /// Takes as many bytes as `find` says, once it does.
     async fn take(
         &self,
@@ -107,13 +130,12 @@ impl Exchange {
         find: &dyn Fn(&[u8]) -> Option<usize>,
     ) -> Handled<Vec<u8>> {
         self.socket.borrow_mut().wanted = wanted;
-        let found = self.node.until(self.node.now() + patience, || {
-            let mut socket = self.socket.borrow_mut();
+        let found = self.wait(patience, |socket| {
             let count = find(&socket.input).or((socket.input.len() >= wanted).then_some(wanted));
             socket.is_stalled = count.is_none() && !socket.has_ended;
             (!socket.is_stalled).then_some(count)
         });
-        let count = found.await.flatten().ok_or(TIMEOUT)?;
+        let count = found.await?.ok_or(TIMEOUT)?;
         let mut socket = self.socket.borrow_mut();
         let rest = socket.input.split_off(count);
         socket.wanted = 0;
@@ -158,11 +180,10 @@ impl Exchange {
 
     pub async fn send(&self, bytes: Vec<u8>) -> Handled {
         self.socket.borrow_mut().output = bytes;
-        let sent = self.node.until(self.node.now() + PATIENCE, || {
-            let socket = self.socket.borrow();
+        let sent = self.wait(PATIENCE, |socket| {
             (socket.output.is_empty() || socket.is_gone).then_some(!socket.is_gone)
         });
-        (sent.await == Some(true)).then_some(()).ok_or(TIMEOUT)
+        sent.await?.then_some(()).ok_or(TIMEOUT)
     }
 
     /// Sends the head, and the start of a body of that length.

@@ -3,6 +3,7 @@
 //! A client that has shown no valid signature keeps its place only while it makes progress, or nobody else wants it.
 
 use super::exchange::Exchange;
+use crate::base::time::Instant;
 use crate::cluster::diststore::S3_REQUESTS_MAX;
 use crate::cluster::diststore::chunk::CHUNK_BYTES;
 use crate::cluster::diststore::node::Node;
@@ -23,6 +24,8 @@ pub struct Socket {
     pub wanted: usize,
     pub output: Vec<u8>,
     sent: usize,
+    /// When a byte last moved in either direction.
+    pub active_at: Instant,
     /// No more input comes.
     pub has_ended: bool,
     pub is_gone: bool,
@@ -46,8 +49,8 @@ pub struct Server {
 
 impl Socket {
     /// Says whether the task has something new.
-    fn pump(&mut self, stream: StreamId, streams: &mut dyn Streams) -> bool {
-        let before = self.progress();
+    fn pump(&mut self, now: Instant, stream: StreamId, streams: &mut dyn Streams) -> bool {
+        let (before, sent) = (self.progress(), self.sent);
         while self.input.len() < self.wanted
             && let bytes @ [_, ..] = streams.readable(stream)
         {
@@ -67,6 +70,9 @@ impl Socket {
         self.has_ended =
             streams.state(stream) != StreamState::Open && streams.readable(stream).is_empty();
         let has_news = before != self.progress();
+        if has_news || sent != self.sent {
+            self.active_at = now;
+        }
         self.is_stalled &= !has_news;
         has_news
     }
@@ -98,11 +104,19 @@ impl Server {
         self.connections.len()
     }
 
-    pub fn step(&mut self, node: &Node, streams: &mut dyn Streams, spare_bytes: usize) {
+    pub fn step(
+        &mut self,
+        now: Instant,
+        node: &Node,
+        streams: &mut dyn Streams,
+        spare_bytes: usize,
+    ) {
         self.connections.retain(|it| {
             let end = it.end.take();
             match end {
-                None => node.state().has_news |= it.socket.borrow_mut().pump(it.stream, streams),
+                None => {
+                    node.state().has_news |= it.socket.borrow_mut().pump(now, it.stream, streams)
+                }
                 Some(Ok(true)) => streams.park(it.stream, PORT),
                 Some(_) => {
                     streams.finish(it.stream);

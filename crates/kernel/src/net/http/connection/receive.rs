@@ -221,7 +221,7 @@ impl Connection {
             if count == 0 {
                 return;
             }
-            around.service.receive(job, &arrived[..count]);
+            around.service.receive(around.now, job, &arrived[..count]);
             self.exchange.file_left -= count;
             self.consume(count, around);
         }

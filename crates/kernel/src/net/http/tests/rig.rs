@@ -99,7 +99,7 @@ impl Service for Echo {
         self.jobs[job].as_mut().unwrap().drain(..count);
     }
 
-    fn receive(&mut self, job: Job, bytes: &[u8]) {
+    fn receive(&mut self, _: Instant, job: Job, bytes: &[u8]) {
         self.jobs[job].as_mut().unwrap().extend_from_slice(bytes);
     }
 

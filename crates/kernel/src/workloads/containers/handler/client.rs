@@ -1,6 +1,6 @@
 //! One connection of a handler: collects a request, and sends its response.
 //!
-//! Limits: `body_bytes_max`; `PATIENCE` for a whole request, and for each piece of a response.
+//! Limits: `body_bytes_max`; `PATIENCE` for a head, and for each piece of a body or a response.
 
 use super::cgi::{self, Delivery};
 use crate::base::time::{Duration, Instant};
@@ -13,6 +13,8 @@ use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
 const PATIENCE: Duration = Duration::from_secs(10);
+/// Each byte of a body extends the deadline by this much, so a client needs 250 bytes a second to keep its connection.
+const BODY_BYTE_MS: u64 = 4;
 const CONTINUE: &[u8] = b"HTTP/1.1 100 Continue\r\n\r\n";
 
 const TOO_LARGE: Problem = Problem {
@@ -86,7 +88,7 @@ impl Client {
         self.send(now, connection);
         while self.is_receiving() && !connection.received.is_empty() {
             has_room.then_some(()).ok_or(BUSY)?;
-            let count = self.receive(connection)?;
+            let count = self.receive(now, connection)?;
             connection.received.skip(count);
         }
         if self.deadline().is_some_and(|deadline| now >= deadline) {
@@ -103,7 +105,7 @@ impl Client {
     }
 
     /// Says how many of the oldest bytes it has used.
-    fn receive(&mut self, connection: &mut Connection) -> Result<usize, Problem> {
+    fn receive(&mut self, now: Instant, connection: &mut Connection) -> Result<usize, Problem> {
         let input = connection.received.oldest();
         let (marks, data, is_complete) = match &mut self.stage {
             Stage::Body(missing) => {
@@ -122,6 +124,8 @@ impl Client {
         }
         self.bytes.try_reserve(data).map_err(|_| BUSY)?;
         self.bytes.extend_from_slice(&input[marks..][..data]);
+        let earned = Duration::from_millis(data as u64 * BODY_BYTE_MS);
+        self.deadline = (self.deadline + earned).min(now + PATIENCE);
         if is_complete {
             self.variables.push(cgi::content_length(self.bytes.len()));
             self.stage = Stage::Complete;
