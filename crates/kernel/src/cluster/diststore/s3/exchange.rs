@@ -23,6 +23,7 @@ const DOCUMENT_BYTES_MAX: u64 = 256 * 1024;
 /// For a client that has not shown a signature.
 const SHORT_PATIENCE: Duration = Duration::from_secs(3);
 const TIMEOUT: S3Error = S3Error(400, "RequestTimeout", "the client is too slow, or has left");
+const SLOW_DOWN: S3Error = S3Error(503, "SlowDown", "this access key has too many requests");
 
 pub struct Exchange {
     pub node: Node,
@@ -92,11 +93,17 @@ impl Exchange {
     }
 
     fn keeps_alive(&self) -> bool {
-        self.request.keeps_alive && self.unread == 0 && self.socket.borrow().is_signed
+        self.request.keeps_alive && self.unread == 0 && self.socket.borrow().is_admitted
     }
 
-    pub fn on_signed(&self) {
-        self.socket.borrow_mut().is_signed = true;
+    /// Waits until the key that has signed the request is within its quota.
+    pub async fn acquire_quota(&self, access_key: &str) -> Handled {
+        self.socket
+            .borrow_mut()
+            .access_key
+            .get_or_insert_with(|| access_key.into());
+        let admitted = self.wait(SHORT_PATIENCE, |socket| socket.is_admitted.then_some(()));
+        admitted.await.map_err(|_| SLOW_DOWN)
     }
 
     /// Waits until `check` finds something. For an admitted request, the timeout restarts whenever bytes move.
@@ -115,7 +122,7 @@ impl Exchange {
                 return Ok(found);
             }
             let socket = self.socket.borrow();
-            if socket.is_signed {
+            if socket.is_admitted {
                 deadline = socket.active_at + timeout;
             }
         }

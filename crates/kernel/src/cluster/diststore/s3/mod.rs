@@ -60,21 +60,29 @@ impl From<StoreError> for S3Error {
 }
 
 impl Exchange {
-    async fn admit(&self) -> Handled {
-        let request = &self.request;
-        let signed = signature::Signed::of(request, self.node.state().wall_secs)?;
-        let level = request.header("x-rayos-consistency").unwrap_or("strong");
-        let is_read = matches!(&*request.method, "GET" | "HEAD");
-        if Consistency::parse(level).ok_or(MALFORMED)? == Consistency::Strong || !is_read {
-            self.node.refresh().await?;
-        }
+    /// Checks the signature against this node's copy of the catalog.
+    async fn verify(&self, signed: &signature::Signed<'_>) -> Handled {
         let field = ["k/", signed.access_key].concat();
         let secret = self
             .node
             .look_up(move |it| super::catalog::get::<alloc::string::String>(it, &field))
             .await?;
-        signed.check(request, &secret.ok_or(StoreError::NoAccessKey)?)?;
-        self.on_signed();
+        signed.check(&self.request, &secret.ok_or(StoreError::NoAccessKey)?)
+    }
+
+    async fn admit(&self) -> Handled {
+        let request = &self.request;
+        let signed = signature::Signed::of(request, self.node.state().wall_secs)?;
+        // Only the holder of a key may cause work on other nodes.
+        self.verify(&signed).await?;
+        self.acquire_quota(signed.access_key).await?;
+        let level = request.header("x-rayos-consistency").unwrap_or("strong");
+        let is_read = matches!(&*request.method, "GET" | "HEAD");
+        if Consistency::parse(level).ok_or(MALFORMED)? == Consistency::Strong || !is_read {
+            self.node.refresh().await?;
+            // The key may have been revoked in the meantime.
+            self.verify(&signed).await?;
+        }
         let is_known =
             |name: &str| name.starts_with("X-Amz-") || PARAMETERS.split(' ').any(|it| it == name);
         let is_refused = |name: &str| REFUSED_HEADERS.iter().any(|it| name.starts_with(it));

@@ -1,6 +1,7 @@
 //! Moves bytes between TCP and the tasks that answer S3 requests.
 //!
 //! A client that has shown no valid signature keeps its place only while it makes progress, or nobody else wants it.
+//! One access key gets at most three quarters of the requests that may run.
 
 use super::exchange::Exchange;
 use crate::base::time::Instant;
@@ -10,6 +11,7 @@ use crate::cluster::diststore::node::Node;
 use crate::net::stream::{StreamId, StreamState, Streams};
 use crate::subsystem::Answer;
 use alloc::rc::Rc;
+use alloc::string::String;
 use alloc::vec::Vec;
 use core::cell::RefCell;
 
@@ -31,8 +33,10 @@ pub struct Socket {
     pub is_gone: bool,
     /// The task has seen all of this, and waits for the client.
     pub is_stalled: bool,
-    /// A request on this connection had a valid signature.
-    pub is_signed: bool,
+    /// The key of the first valid signature on this connection.
+    pub access_key: Option<String>,
+    /// The connection counts towards the quota of that key.
+    pub is_admitted: bool,
 }
 
 struct Connection {
@@ -83,7 +87,7 @@ impl Socket {
     }
 
     fn gives_way(&self) -> bool {
-        self.is_stalled && !self.is_signed
+        self.is_stalled && !self.is_admitted
     }
 }
 
@@ -102,6 +106,20 @@ impl Connection {
 impl Server {
     pub fn requests(&self) -> usize {
         self.connections.len()
+    }
+
+    /// Admits the signed connections whose key has fewer than `quota`, oldest first.
+    fn admit(&self, node: &Node, quota: usize) {
+        let sockets = || self.connections.iter().map(|it| &it.socket);
+        let is_waiting = |it: &Socket| it.access_key.is_some() && !it.is_admitted;
+        for socket in sockets().filter(|it| is_waiting(&it.borrow())) {
+            let is_rival =
+                |it: &Socket| it.is_admitted && it.access_key == socket.borrow().access_key;
+            if sockets().filter(|it| is_rival(&it.borrow())).count() < quota {
+                socket.borrow_mut().is_admitted = true;
+                node.state().has_news = true;
+            }
+        }
     }
 
     pub fn step(
@@ -126,6 +144,7 @@ impl Server {
             end.is_none()
         });
         let places = S3_REQUESTS_MAX.min(spare_bytes / REQUEST_BYTES);
+        self.admit(node, (places * 3 / 4).max(1));
         loop {
             let is_full = self.connections.len() >= places;
             let mut sockets = self.connections.iter().map(|it| it.socket.borrow());
