@@ -2,7 +2,7 @@
 //!
 //! Limits: `HTTP_CONNECTIONS_MAX` places. A connection has one only from the first byte of
 //! a request to the last byte of its answer. When all are taken, one of the client with
-//! most places makes room for a newcomer, or one whose client is slow; else the newcomer is
+//! most places makes room for a newcomer, or one that is slow or incomplete; else the newcomer is
 //! told to come back. A busy server looks at stalled clients only once a round, so that they
 //! do not slow the others down.
 
@@ -214,13 +214,15 @@ impl Server {
     }
 
     /// Who gives way to a newcomer: the stalest connection of the greediest client, or else
-    /// the stalest whose client is slow.
+    /// the stalest that is slow or incomplete. The few that have a job have passed the service's
+    /// access check, which the newcomer has not, so they stay.
     fn in_the_way(&self, now: Instant, newcomer: Client) -> Option<usize> {
-        let clients = self.connections.iter().map(|it| it.client());
-        let greedy = greediest(clients, newcomer);
+        let clients = self.connections.iter().filter(|it| !it.is_answered());
+        let greedy = greediest(clients.map(|it| it.client()), newcomer);
         self.stalest(|connection| match greedy {
+            _ if connection.is_answered() => false,
             Some(greedy) => connection.client() == greedy,
-            None => connection.is_slow(now, false),
+            None => connection.is_incomplete() || connection.is_slow(now, false),
         })
     }
 

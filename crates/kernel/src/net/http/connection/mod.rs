@@ -201,6 +201,11 @@ impl Connection {
         self.phase == Phase::Waiting
     }
 
+    /// It waits for the rest of a request, or for the client to close.
+    pub const fn is_incomplete(&self) -> bool {
+        matches!(self.phase, Phase::Head | Phase::Body(_) | Phase::Lingering)
+    }
+
     /// Somebody is busy with its answer.
     pub const fn is_answered(&self) -> bool {
         matches!(self.phase, Phase::Working(..))

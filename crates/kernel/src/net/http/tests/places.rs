@@ -59,15 +59,13 @@ fn the_client_with_most_places_makes_room_for_another() {
     assert!(is_served(&mut rig, other));
     assert_eq!(gone(&rig, &greedy), 1);
     assert_eq!(rig.server.view().counters.made_room, 1);
-    // It gets no more than all places itself, until one of its own has been slow.
-    hold(&mut rig, 1, 1, b"GET /");
+    // Incomplete requests also make room for their own address; complete ones do not.
+    rig.service.wanted = 1000;
+    hold(&mut rig, 1, HTTP_CONNECTIONS_MAX, LONG);
+    assert_eq!(gone(&rig, &greedy), HTTP_CONNECTIONS_MAX);
     let late = hold(&mut rig, 1, 1, GET)[0];
     let answer = rig.read(late);
     assert!(answer.starts_with("HTTP/1.1 503") && answer.contains("Retry-After: 1\r\n"));
-    rig.wait(2);
-    let later = hold(&mut rig, 1, 1, GET)[0];
-    assert!(is_served(&mut rig, later));
-    assert_eq!(rig.server.usage().refused, Some(3));
 }
 
 #[test]
