@@ -27,6 +27,7 @@ pub struct Turn<'a> {
     pub now: Instant,
     pub is_authorized: &'a dyn Fn(&Fingerprint) -> bool,
     pub has_keys: bool,
+    pub has_spare_memory: bool,
     pub is_powering_off: bool,
     pub counters: &'a mut SshCounters,
     pub notices: &'a mut Vec<Notice>,
@@ -51,6 +52,8 @@ pub enum End {
     TimedOut,
     Displaced,
     Full,
+    /// Its key has the most sessions, and another key needs one.
+    Evicted,
     KeyRemoved,
     PowerOff,
 }
@@ -65,16 +68,17 @@ pub struct Client {
     pub seats: Vec<Seat>,
     pub since: Instant,
     stream: StreamId,
-    heard: Instant,
+    pub heard: Instant,
     is_pinged: bool,
     /// It is closed in its next step.
-    end: Option<End>,
+    pub end: Option<End>,
 }
 
 /// A channel whose program was started.
 pub struct Seat {
     pub pipe: SharedPipe,
     pub kind: &'static str,
+    pub is_admitted: bool,
     channel: u32,
     /// Bytes of input that the window still counts.
     unconsumed: usize,
@@ -197,18 +201,27 @@ impl Client {
         count > 0
     }
 
-    pub fn on_outcome(&mut self, outcome: Option<Outcome>, is_full: bool, turn: &mut Turn<'_>) {
+    pub fn on_outcome(&mut self, outcome: Option<Outcome>) -> Option<Event> {
         match outcome.map(|it| self.connection.on_outcome(it)) {
             None => self.end = Some(End::Full),
-            Some(Ok(Some(Event::LoggedIn(_)))) if is_full => self.end = Some(End::Full),
-            Some(Ok(event)) => event
-                .into_iter()
-                .for_each(|event| self.on_event(event, turn)),
+            Some(Ok(event)) => return event,
             Some(Err(error)) => self.end = Some(End::Failed(error)),
         }
+        None
     }
 
-    fn on_event(&mut self, event: Event, turn: &mut Turn<'_>) {
+    /// One if it is logged in and not about to be closed.
+    pub fn logins(&self) -> usize {
+        usize::from(self.key.is_some() && self.end.is_none())
+    }
+
+    /// Sessions that were admitted and have not ended.
+    pub fn sessions(&self) -> usize {
+        let is_running = |it: &&Seat| it.is_admitted && it.pipe.borrow().verdict.is_none();
+        self.seats.iter().filter(is_running).count()
+    }
+
+    pub fn on_event(&mut self, event: Event, turn: &mut Turn<'_>) {
         match event {
             Event::LoggedIn(key) => {
                 self.key = Some(key);
@@ -272,6 +285,11 @@ impl Client {
                 self.connection
                     .disconnect("too many connections; try again later");
             }
+            End::Evicted => {
+                counters.displaced += 1;
+                self.connection
+                    .disconnect("another key needs a session, and yours has the most");
+            }
             End::KeyRemoved => self.connection.disconnect("the key was removed"),
             // A client whose sessions have ended leaves by itself; a message would replace their exit status.
             End::PowerOff => {}
@@ -292,6 +310,7 @@ impl Seat {
                 Program::Sftp => "sftp",
             },
             channel,
+            is_admitted: false,
             unconsumed: 0,
             moved: now,
         }

@@ -78,7 +78,7 @@ counters! {
         protocol_errors,
         /// Connections and transfers that ended because the client was silent.
         timed_out,
-        /// Clients that had not logged in, and made room for a new one.
+        /// Clients that made room for a new one.
         displaced,
         /// Sessions that were started.
         sessions,
@@ -222,6 +222,7 @@ impl Ssh {
             now: around.now(),
             is_authorized: &|key| keys.iter().any(|it| it.fingerprint == *key),
             has_keys: !keys.is_empty(),
+            has_spare_memory: around.spare_bytes() > SESSION_BYTES,
             is_powering_off: self.is_powering_off,
             counters: &mut self.counters,
             notices: &mut notices,
@@ -234,7 +235,7 @@ impl Ssh {
         });
         around.with(|network: &mut Network, around| {
             network.with_open_streams(turn.now, &self.ports, |streams| {
-                let mut random = || (around.spare_bytes() > SESSION_BYTES).then(|| around.seed());
+                let mut random = || fits_heap(around, SESSION_BYTES).then(|| around.seed());
                 server.step(streams, &mut random, &mut turn);
             });
         });
@@ -293,11 +294,17 @@ impl Ssh {
         has_terminal: bool,
         around: &mut Around,
     ) {
-        let running = self.server().map_or(0, Server::sessions_running);
+        let State::Listening(server) = &mut self.state else {
+            return;
+        };
         // Sessions of this tick have not taken their memory yet.
         let bytes = SESSION_BYTES * (1 + around.logins.len());
-        if running.max(self.transfers.count() + 1) > SSH_SESSIONS_MAX
-            || around.spare_bytes() < bytes
+        // Transfers outlive their sessions while they clean up.
+        let has_room =
+            !matches!(program, Program::Sftp) || self.transfers.count() <= SSH_SESSIONS_MAX;
+        if !has_room
+            || !fits_heap(around, bytes)
+            || server.admit(&pipe, around.spare_bytes() >= bytes).is_none()
         {
             self.counters.refused += 1;
             return client::refuse(
@@ -324,6 +331,11 @@ impl Ssh {
             script,
         });
     }
+}
+
+/// Unlike other services, SSH may use the heap's reserve: an operator must get in to free memory.
+fn fits_heap(around: &Around, bytes: usize) -> bool {
+    around.machine.heap_free_bytes() >= bytes as u64
 }
 
 /// Tells the threat monitor what a client did.

@@ -1,7 +1,7 @@
 //! The table of SSH clients: who gets a place, and whose arithmetic is next.
 //!
 //! Invariants: a newcomer always gets a place, at the cost of a stranger from the address with the most; who has logged
-//! in is never displaced.
+//! in is displaced only by a key that has fewer connections or sessions.
 
 use super::client::{Client, End, Turn};
 use super::{PORT, SSH_SESSIONS_MAX, SSH_STRANGERS_MAX};
@@ -9,13 +9,16 @@ use crate::base::digest::Digest;
 use crate::base::time::Instant;
 use crate::net::fairness;
 use crate::net::stream::Streams;
+use crate::subsystem::SharedPipe;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::cmp::Reverse;
-use rayos_ssh::{Connection, HostKey, Outcome, Work};
+use rayos_ssh::{Connection, Event, Fingerprint, HostKey, Outcome, Work};
 
 /// Few enough that a newcomer is heard before a flood can displace it.
 const ACCEPTS_A_STEP: usize = 4;
+/// Clients that may be logging in while the node has no spare memory.
+const RESERVED_STRANGERS: usize = 8;
 
 pub struct Server {
     pub host: Arc<HostKey>,
@@ -79,7 +82,11 @@ impl Server {
                 streams.release(stream);
                 continue;
             };
-            if self.strangers() >= SSH_STRANGERS_MAX {
+            let strangers_max = match turn.has_spare_memory {
+                true => SSH_STRANGERS_MAX,
+                false => RESERVED_STRANGERS,
+            };
+            while self.strangers() >= strangers_max {
                 self.displace(streams, turn);
             }
             streams.set_no_delay(stream);
@@ -141,11 +148,69 @@ impl Server {
 
     /// `None` if the work was not done.
     pub fn on_outcome(&mut self, number: u64, outcome: Option<Outcome>, turn: &mut Turn<'_>) {
-        let is_full = self.clients.len() - self.strangers() >= SSH_SESSIONS_MAX;
-        if let Some(client) = self.clients.iter_mut().find(|it| it.number == number) {
-            client.on_outcome(outcome, is_full, turn);
-            self.has_moved[0] = true;
+        let Some(index) = self.clients.iter().position(|it| it.number == number) else {
+            return;
+        };
+        self.has_moved[0] = true;
+        match self.clients[index].on_outcome(outcome) {
+            Some(Event::LoggedIn(key)) if !self.make_room(key, Client::logins) => {
+                self.clients[index].end = Some(End::Full)
+            }
+            Some(event) => self.clients[index].on_event(event, turn),
+            None => {}
         }
+    }
+
+    /// Counts a new session, or returns `None` if it must be refused. Without spare memory, each key gets one.
+    pub fn admit(&mut self, pipe: &SharedPipe, has_spare_memory: bool) -> Option<()> {
+        let (client, seat) = self
+            .clients
+            .iter()
+            .enumerate()
+            .find_map(|(index, client)| {
+                let seat = client
+                    .seats
+                    .iter()
+                    .position(|it| SharedPipe::ptr_eq(&it.pipe, pipe))?;
+                Some((index, seat))
+            })?;
+        let key = self.clients[client].key?;
+        let has_memory = has_spare_memory || self.held_by(Some(key), Client::sessions) == 0;
+        (has_memory && self.make_room(key, Client::sessions))
+            .then(|| self.clients[client].seats[seat].is_admitted = true)
+    }
+
+    /// Returns whether `key` may have one more of what `count` counts. At the limit, the key with the most loses its
+    /// longest idle connection, if it has at least two more.
+    fn make_room(&mut self, key: Fingerprint, count: fn(&Client) -> usize) -> bool {
+        if self.clients.iter().map(count).sum::<usize>() < SSH_SESSIONS_MAX {
+            return true;
+        }
+        let holders = self
+            .clients
+            .iter()
+            .enumerate()
+            .filter(|(_, it)| count(it) > 0);
+        let ranks =
+            holders.map(|(index, it)| (self.held_by(it.key, count), Reverse(it.heard), index));
+        let own = self.held_by(Some(key), count);
+        let Some((.., index)) = ranks
+            .max()
+            .filter(|(held, ..)| fairness::is_greedy(*held, own))
+        else {
+            return false;
+        };
+        self.clients[index].seats.clear();
+        self.clients[index].end = Some(End::Evicted);
+        true
+    }
+
+    fn held_by(&self, key: Option<Fingerprint>, count: fn(&Client) -> usize) -> usize {
+        self.clients
+            .iter()
+            .filter(|it| it.key == key)
+            .map(count)
+            .sum()
     }
 
     pub fn strangers(&self) -> usize {
@@ -153,9 +218,6 @@ impl Server {
     }
 
     pub fn sessions_running(&self) -> usize {
-        let seats = self.clients.iter().flat_map(|it| &it.seats);
-        seats
-            .filter(|it| it.pipe.borrow().verdict.is_none())
-            .count()
+        self.clients.iter().map(Client::sessions).sum()
     }
 }
