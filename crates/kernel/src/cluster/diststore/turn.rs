@@ -247,7 +247,8 @@ impl Running {
         around
             .get_mut::<Network>()
             .with_open_streams(now, &self.ports, |streams| {
-                self.server.step(&self.engine.node, streams, spare_bytes)
+                self.server
+                    .step(now, &self.engine.node, streams, spare_bytes)
             });
     }
 
