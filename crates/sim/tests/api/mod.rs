@@ -1,3 +1,6 @@
 //! The HTTP API and the SSH server.
 
+mod http;
+pub mod lab;
 mod ssh;
+mod ssh_logins;

@@ -4,5 +4,6 @@ mod bft;
 mod joining;
 mod pause;
 mod raft;
+mod s3;
 mod shards;
 mod store;

@@ -1,0 +1,104 @@
+//! Kernels at 10.77.0.1 and up, and three hosts with plain TCP sockets.
+
+use rayos_kernel::base::time::Duration;
+use rayos_sim::Host;
+use rayos_sim::peer::Peer;
+use rayos_sim::segment::Segment;
+use rayos_sim::{DiskSettings, Settings, World};
+use smoltcp::iface::SocketHandle;
+use smoltcp::socket::tcp::{Socket, SocketBuffer};
+
+const STEP_MS: u64 = 10;
+
+/// The index of a host, whose address is 10.77.0.(100 + index), and one of its sockets.
+pub type Stream = (usize, SocketHandle);
+
+pub struct Lab {
+    pub world: World,
+    hosts: [Peer; 3],
+}
+
+impl Lab {
+    /// Boots a node with 64 MiB and a formatted disk for each command line.
+    pub fn boot(command_lines: &[&str]) -> Self {
+        let lan = Segment::new(0);
+        let machines = (1..).zip(command_lines).map(|(node, settings)| Settings {
+            seed: node,
+            memory_bytes: 64 << 20,
+            command_line: format!("shell=framed ip=10.77.0.{node}/24 {settings}"),
+            disks: vec![DiskSettings::ssd(64)],
+            segments: vec![lan.clone()],
+            ..Settings::default()
+        });
+        let mut world = World::new(machines.collect());
+        world.run_for(Duration::from_secs(1));
+        (0..command_lines.len()).for_each(|node| world.lay_out(node, "disk0"));
+        world.run_for(Duration::from_secs(3));
+        let host = |last: u8| Peer::new(&lan, last.into(), &[([10, 77, 0, last].into(), 24)], 1500);
+        let hosts = [100, 101, 102].map(host);
+        Self { world, hosts }
+    }
+
+    /// Runs a command on the first node.
+    pub fn run(&mut self, line: &str) -> String {
+        self.world.answer_of(0, line)
+    }
+
+    pub fn wait_ms(&mut self, millis: u64) {
+        for _ in 0..millis / STEP_MS {
+            self.world.run_for(Duration::from_millis(STEP_MS));
+            let now = self.world.now();
+            self.hosts.iter_mut().for_each(|host| host.poll(now));
+        }
+    }
+
+    pub fn socket(&mut self, (host, handle): Stream) -> &mut Socket<'static> {
+        self.hosts[host].socket(handle)
+    }
+
+    pub fn listen(&mut self, host: usize, port: u16) -> Stream {
+        (host, self.hosts[host].listen(new_socket(), port))
+    }
+
+    /// Starts to connect to the first node.
+    pub fn dial(&mut self, host: usize, port: u16) -> Stream {
+        let node = ([10, 77, 0, 1], port).into();
+        (host, self.hosts[host].connect(new_socket(), node))
+    }
+
+    /// Connects to the first node and sends `text`.
+    pub fn request(&mut self, host: usize, port: u16, text: &str) -> Stream {
+        let stream = self.dial(host, port);
+        self.wait_ms(50);
+        self.send(stream, text);
+        self.wait_ms(50);
+        stream
+    }
+
+    /// Sends as much as the connection takes, which is nothing unless it is open.
+    pub fn send(&mut self, stream: Stream, bytes: impl AsRef<[u8]>) {
+        let _ = self.socket(stream).send_slice(bytes.as_ref());
+    }
+
+    pub fn receive(&mut self, stream: Stream) -> Vec<u8> {
+        let mut bytes = vec![0; self.socket(stream).recv_queue()];
+        let count = self.socket(stream).recv_slice(&mut bytes).unwrap_or(0);
+        bytes.truncate(count);
+        bytes
+    }
+
+    #[track_caller]
+    pub fn expect_status(&mut self, stream: Stream, status: u16) {
+        self.wait_ms(300);
+        let response = String::from_utf8_lossy(&self.receive(stream)).into_owned();
+        let expected = format!("HTTP/1.1 {status} ");
+        assert!(response.starts_with(&expected), "{response:?}");
+    }
+}
+
+fn new_socket() -> Socket<'static> {
+    let buffer = || SocketBuffer::new(vec![0; 4096]);
+    let mut socket = Socket::new(buffer(), buffer());
+    socket.set_nagle_enabled(false);
+    socket
+}
