@@ -77,6 +77,10 @@ pub trait Streams {
         Err(ConnectError::Unreachable)
     }
 
+    /// Counts the buffers of a connection to a server towards the client that it serves. Otherwise one client's stalled
+    /// transfers would use up the server's share, which all its clients need.
+    fn charge_to(&mut self, id: StreamId, client: IpAddr);
+
     /// Short writes do not wait for the confirmation of earlier ones, as with `TCP_NODELAY`.
     fn set_no_delay(&mut self, id: StreamId);
 

@@ -1,3 +1,4 @@
 //! Load balancers and the service mesh.
 
 mod balancer;
+mod overload;

@@ -104,7 +104,12 @@ impl Session {
         };
         let address = group.get(backend)?.address;
         match streams.connect_with(address, &group.rules.protection, balancer.settings.alpn) {
-            Ok(server) => self.stage = Stage::Connecting(Link { server, backend }, now),
+            Ok(server) => {
+                if let Some(client) = streams.remote(self.client) {
+                    streams.charge_to(server, client.address);
+                }
+                self.stage = Stage::Connecting(Link { server, backend }, now);
+            }
             Err(ConnectError::Unreachable) => {
                 self.try_another(now, backend, "network is unreachable", balancer);
             }

@@ -234,6 +234,7 @@ impl Session {
         );
         match server {
             Ok(server) => {
+                streams.charge_to(server, self.peer);
                 let link = Link {
                     server,
                     backend,

@@ -291,6 +291,12 @@ impl Streams for Http2Streams<'_> {
         Ok(StreamId::new(serial, key))
     }
 
+    fn charge_to(&mut self, id: StreamId, client: IpAddr) {
+        if is_plain(id) {
+            self.below.charge_to(id, client);
+        }
+    }
+
     fn set_no_delay(&mut self, id: StreamId) {
         if is_plain(id) {
             self.below.set_no_delay(id);

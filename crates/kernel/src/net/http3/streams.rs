@@ -8,6 +8,7 @@ use crate::net::stream::{ConnectError, StreamId, StreamState, Streams};
 use crate::net::tcp::Audience;
 use crate::net::tls::{Alpn, Protection};
 use alloc::boxed::Box;
+use core::net::IpAddr;
 use core::net::Ipv4Addr;
 
 /// Lives for one step of those who use streams.
@@ -116,6 +117,12 @@ impl<Below: Streams> Streams for Http3Streams<'_, Below> {
             .change(id, |_, connection, _| connection.users += 1);
         self.http3.counters.requests_sent += 1;
         Ok(id)
+    }
+
+    fn charge_to(&mut self, id: StreamId, client: IpAddr) {
+        if is_plain(id) {
+            self.below.charge_to(id, client);
+        }
     }
 
     fn set_no_delay(&mut self, id: StreamId) {

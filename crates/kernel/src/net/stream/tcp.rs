@@ -110,6 +110,10 @@ impl Streams for TcpStreams<'_> {
         Ok(id)
     }
 
+    fn charge_to(&mut self, id: StreamId, client: IpAddr) {
+        self.tcp.charge_to(id, client);
+    }
+
     fn set_no_delay(&mut self, id: StreamId) {
         let options = Options {
             delays_short_segments: false,

@@ -193,11 +193,12 @@ impl Connection {
         if !has_news || ack.is_before(self.sender.first) {
             return;
         }
+        let acknowledged = ack.since(self.sender.first);
         let agreement = self.agreement();
         self.sender
             .on_acknowledgement(context, header, agreement, is_repetition);
         if advances {
-            self.moved = context.now;
+            self.on_progress(context.now, acknowledged);
             if self.sender.was_low && self.sender.has_quarter(context.pool) {
                 self.sender.was_low = false;
                 self.tell(Event::Writable);
@@ -261,7 +262,7 @@ impl Connection {
         if !is_news {
             return None;
         }
-        self.moved = context.now;
+        self.on_progress(context.now, payload.len());
         self.tell(Event::Readable);
         if self.receiver.is_ended {
             self.on_end_of_stream();

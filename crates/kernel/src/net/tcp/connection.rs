@@ -117,6 +117,9 @@ pub struct Connection {
     /// When a byte last moved on, either way, and when that was last noted in the crowd.
     pub moved: Instant,
     pub ranked: Instant,
+    /// When it was opened or last completed `BUSY_BYTES`, and the bytes since then.
+    pub busy_at: Instant,
+    pub busy_bytes: u16,
     /// Without progress for so long it ends.
     pub patience: Option<Duration>,
     answered: Option<Instant>,
@@ -175,6 +178,8 @@ impl Connection {
             standing: Standing::Ours,
             moved: now,
             ranked: now,
+            busy_at: now,
+            busy_bytes: 0,
             patience: None,
             answered: None,
             syn_window,

@@ -44,6 +44,13 @@ impl Ring {
         }
     }
 
+    /// Has no effect while the ring holds memory, which must return to the group that it came from.
+    pub const fn set_group(&mut self, group: u16) {
+        if self.owned == 0 {
+            self.group = group;
+        }
+    }
+
     /// Nothing is stored any more: gives all memory back.
     pub fn clear(&mut self, pool: &mut Chunks) {
         if self.owned > 0 {

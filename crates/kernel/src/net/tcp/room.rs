@@ -14,10 +14,23 @@ use crate::net::fairness::is_greedy;
 use crate::net::firewall::network_of;
 use core::net::IpAddr;
 
-/// A connection without progress for so long gives way to anybody.
+/// A connection that moves less than `BUSY_BYTES` in this time gives way to anybody.
 const QUIET: Duration = Duration::from_secs(1);
+/// If any byte counted, slow uploads could keep out all other clients behind their NAT or proxy.
+const BUSY_BYTES: usize = 8 * 1024;
 /// Released connections whose peer takes nothing for so long are given up: five repetitions.
 const ORPHAN_PATIENCE: Duration = Duration::from_secs(15);
+
+impl Connection {
+    /// Records bytes that were received or acknowledged.
+    pub(super) fn on_progress(&mut self, now: Instant, bytes: usize) {
+        self.moved = now;
+        match usize::from(self.busy_bytes) + bytes {
+            total @ ..BUSY_BYTES => self.busy_bytes = total as u16,
+            _ => (self.busy_at, self.busy_bytes) = (now, 0),
+        }
+    }
+}
 
 impl Tcp {
     /// Sees to a place for one more connection of a group, or counts that there is none.
@@ -40,7 +53,7 @@ impl Tcp {
             return Some(orphan);
         }
         let (index, held) = self.guests.first_to_go()?;
-        let is_quiet = now.since(self.table.get(index)?.moved) >= QUIET;
+        let is_quiet = now.since(self.table.get(index)?.busy_at) >= QUIET;
         (is_quiet || is_greedy(held, self.guests.count_of(group))).then_some(index)
     }
 

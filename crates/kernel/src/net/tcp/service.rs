@@ -168,6 +168,20 @@ impl Tcp {
         self.secret.number(Purpose::Clock, flow) as u32
     }
 
+    /// Takes the connection's future buffers from a share that belongs to `client`.
+    pub fn charge_to(&mut self, id: ConnectionId, client: IpAddr) {
+        // Not the share of the client's own connections: if those had filled it, their data could never be forwarded.
+        let group = self.secret.group(client) ^ 1;
+        if let Some(connection) = self
+            .table
+            .index_of(id)
+            .and_then(|it| self.table.get_mut(it))
+        {
+            connection.sender.ring.set_group(group);
+            connection.receiver.ring.set_group(group);
+        }
+    }
+
     pub fn set_options(&mut self, id: ConnectionId, options: Options) {
         let Some(index) = self.table.index_of(id) else {
             return;

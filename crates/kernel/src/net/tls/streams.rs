@@ -4,6 +4,7 @@ use super::link::{Link, Owner, SMALL_SHARE_BYTES, Service, Stage};
 use super::{Alpn, NODE_TLS_PORT, Protection, Tls};
 use crate::net::packet::Endpoint;
 use crate::net::stream::{ConnectError, StreamId, StreamState, Streams, TcpStreams};
+use core::net::IpAddr;
 use rayos_tls::Role;
 
 /// The most that a record holds.
@@ -141,6 +142,10 @@ impl Streams for TlsStreams<'_> {
         let owner = Owner::User(self.plain.ports.audience);
         self.tls.adopt(id, (role, owner, service), self.plain.tcp);
         Ok(id)
+    }
+
+    fn charge_to(&mut self, id: StreamId, client: IpAddr) {
+        self.plain.charge_to(id, client);
     }
 
     fn set_no_delay(&mut self, id: StreamId) {

@@ -227,6 +227,25 @@ fn a_full_table_takes_the_quietest_place_of_the_greediest_address() {
 }
 
 #[test]
+fn a_trickle_gives_way_to_its_own_address_and_a_transfer_does_not() {
+    for (bytes, gives_way) in [(1, true), (1000, false)] {
+        let mut server = Server::with_places(16);
+        assert!((0..16).all(|port| server.open(peer(1, port))));
+        let mut accepted = std::vec::Vec::new();
+        for _ in 0..25 {
+            server.wait(Duration::from_millis(50));
+            for port in 0..16 {
+                server.confirm(peer(1, port), &[0; 1000][..bytes]);
+                accepted.extend(server.accept());
+                let id = accepted[usize::from(port)];
+                server.tcp.consume(id, bytes);
+            }
+        }
+        assert_eq!(server.open(peer(1, 20)), gives_way);
+    }
+}
+
+#[test]
 fn a_connection_with_a_user_gives_way_and_its_user_hears_of_it() {
     let mut server = Server::with_places(4);
     assert!((0..4).all(|port| server.open(peer(1, port))));
