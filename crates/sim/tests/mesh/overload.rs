@@ -18,9 +18,10 @@ fn served_beside_uploads(port: u16, host: usize, count: usize, bytes: usize) -> 
     lab.run("lb create web 8080 --check none");
     lab.run("lb add web 10.77.0.102:80");
     let response = format!("HTTP/1.1 200 OK\r\nContent-Length: 2000\r\n\r\n{:2000}", "");
-    let mut servers: Vec<_> = (0..count + 100).map(|_| lab.listen(SERVER, 80)).collect();
+    let mut servers: Vec<_> = (0..count + 150).map(|_| lab.listen(SERVER, 80)).collect();
     let (mut uploads, mut clients) = (Vec::new(), Vec::new());
-    for round in 0..50 {
+    // The clients have time to repeat a SYN, which is dropped while the next connection to give way is new.
+    for round in 0..80 {
         uploads.retain(|(stream, _)| lab.socket(*stream).is_open());
         for _ in 0..(count - uploads.len()).min(if round < 10 { 30 } else { 2 }) {
             uploads.push((lab.dial(ATTACKER, port), Some(POST)));
@@ -44,6 +45,10 @@ fn served_beside_uploads(port: u16, host: usize, count: usize, bytes: usize) -> 
             !request.starts_with(b"POST")
         });
         lab.wait_ms(100);
+        let queued = clients.iter().map(|it| lab.socket(it.0).recv_queue());
+        if queued.sum::<usize>() == CLIENTS * response.len() {
+            break;
+        }
     }
     let received = clients.iter().map(|(stream, _)| lab.receive(*stream));
     received.filter(|it| it == response.as_bytes()).count()
