@@ -1,7 +1,6 @@
 //! Files by HTTP: uploads of images and secrets, and images for other nodes.
 
 use super::line;
-use super::origin::Way;
 use super::service::Api;
 use super::worker::Worker;
 use crate::base::time::Instant;
@@ -31,9 +30,8 @@ impl Api {
         upload: Upload,
         name: &str,
         request: &Request<'_>,
-        way: Way,
     ) -> Reply {
-        let asker = match self.asker_of(now, request, way) {
+        let asker = match self.asker_of(now, request) {
             Ok(asker) => asker,
             Err(reply) => return reply,
         };
@@ -52,7 +50,10 @@ impl Api {
         if length > bytes_max {
             return refused(Status::CONTENT_TOO_LARGE, too_long);
         }
-        let Some(index) = self.workers.iter().position(Worker::is_free) else {
+        // An upload may take any time, so one worker is kept for commands.
+        let uploads = self.workers.iter().filter(|it| it.is_receiving()).count();
+        let free = self.workers.iter().position(Worker::is_free);
+        let Some(index) = free.filter(|_| uploads + 1 < self.workers.len()) else {
             return Reply::Wait;
         };
         let name = name.replace('/', "%2F");
@@ -69,14 +70,8 @@ impl Api {
     }
 
     /// The part of the OCI distribution protocol that `containers pull` needs.
-    pub(super) fn serve_image(
-        &mut self,
-        now: Instant,
-        path: &str,
-        request: &Request<'_>,
-        way: Way,
-    ) -> Reply {
-        let asker = match self.asker_of(now, request, way) {
+    pub(super) fn serve_image(&mut self, now: Instant, path: &str, request: &Request<'_>) -> Reply {
+        let asker = match self.asker_of(now, request) {
             Ok(asker) => asker,
             Err(reply) => return reply,
         };

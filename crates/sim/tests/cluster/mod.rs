@@ -5,5 +5,6 @@ mod joining;
 mod limits;
 mod pause;
 mod raft;
+mod s3;
 mod shards;
 mod store;

@@ -23,6 +23,7 @@ const DOCUMENT_BYTES_MAX: u64 = 256 * 1024;
 /// For a client that has not shown a signature.
 const SHORT_PATIENCE: Duration = Duration::from_secs(3);
 const TIMEOUT: S3Error = S3Error(400, "RequestTimeout", "the client is too slow, or has left");
+const SLOW_DOWN: S3Error = S3Error(503, "SlowDown", "this access key has too many requests");
 
 pub struct Exchange {
     pub node: Node,
@@ -92,11 +93,40 @@ impl Exchange {
     }
 
     fn keeps_alive(&self) -> bool {
-        self.request.keeps_alive && self.unread == 0 && self.socket.borrow().is_signed
+        self.request.keeps_alive && self.unread == 0 && self.socket.borrow().is_admitted
     }
 
-    pub fn on_signed(&self) {
-        self.socket.borrow_mut().is_signed = true;
+    /// Waits until the key that has signed the request is within its quota.
+    pub async fn acquire_quota(&self, access_key: &str) -> Handled {
+        self.socket
+            .borrow_mut()
+            .access_key
+            .get_or_insert_with(|| access_key.into());
+        let admitted = self.wait(SHORT_PATIENCE, |socket| socket.is_admitted.then_some(()));
+        admitted.await.map_err(|_| SLOW_DOWN)
+    }
+
+    /// Waits until `check` finds something. For an admitted request, the timeout restarts whenever bytes move.
+    async fn wait<T>(
+        &self,
+        timeout: Duration,
+        mut check: impl FnMut(&mut Socket) -> Option<T>,
+    ) -> Handled<T> {
+        let mut deadline = self.node.now() + timeout;
+        while self.node.now() < deadline {
+            if let Some(found) = self
+                .node
+                .until(deadline, || check(&mut self.socket.borrow_mut()))
+                .await
+            {
+                return Ok(found);
+            }
+            let socket = self.socket.borrow();
+            if socket.is_admitted {
+                deadline = socket.active_at + timeout;
+            }
+        }
+        Err(TIMEOUT)
     }
 
     /// Takes as many bytes as `find` says, once it does.
@@ -107,13 +137,12 @@ impl Exchange {
         find: &dyn Fn(&[u8]) -> Option<usize>,
     ) -> Handled<Vec<u8>> {
         self.socket.borrow_mut().wanted = wanted;
-        let found = self.node.until(self.node.now() + patience, || {
-            let mut socket = self.socket.borrow_mut();
+        let found = self.wait(patience, |socket| {
             let count = find(&socket.input).or((socket.input.len() >= wanted).then_some(wanted));
             socket.is_stalled = count.is_none() && !socket.has_ended;
             (!socket.is_stalled).then_some(count)
         });
-        let count = found.await.flatten().ok_or(TIMEOUT)?;
+        let count = found.await?.ok_or(TIMEOUT)?;
         let mut socket = self.socket.borrow_mut();
         let rest = socket.input.split_off(count);
         socket.wanted = 0;
@@ -158,11 +187,10 @@ impl Exchange {
 
     pub async fn send(&self, bytes: Vec<u8>) -> Handled {
         self.socket.borrow_mut().output = bytes;
-        let sent = self.node.until(self.node.now() + PATIENCE, || {
-            let socket = self.socket.borrow();
+        let sent = self.wait(PATIENCE, |socket| {
             (socket.output.is_empty() || socket.is_gone).then_some(!socket.is_gone)
         });
-        (sent.await == Some(true)).then_some(()).ok_or(TIMEOUT)
+        sent.await?.then_some(()).ok_or(TIMEOUT)
     }
 
     /// Sends the head, and the start of a body of that length.

@@ -1,14 +1,17 @@
 //! Moves bytes between TCP and the tasks that answer S3 requests.
 //!
 //! A client that has shown no valid signature keeps its place only while it makes progress, or nobody else wants it.
+//! One access key gets at most three quarters of the requests that may run.
 
 use super::exchange::Exchange;
+use crate::base::time::Instant;
 use crate::cluster::diststore::S3_REQUESTS_MAX;
 use crate::cluster::diststore::chunk::CHUNK_BYTES;
 use crate::cluster::diststore::node::Node;
 use crate::net::stream::{StreamId, StreamState, Streams};
 use crate::subsystem::Answer;
 use alloc::rc::Rc;
+use alloc::string::String;
 use alloc::vec::Vec;
 use core::cell::RefCell;
 
@@ -23,13 +26,17 @@ pub struct Socket {
     pub wanted: usize,
     pub output: Vec<u8>,
     sent: usize,
+    /// When a byte last moved in either direction.
+    pub active_at: Instant,
     /// No more input comes.
     pub has_ended: bool,
     pub is_gone: bool,
     /// The task has seen all of this, and waits for the client.
     pub is_stalled: bool,
-    /// A request on this connection had a valid signature.
-    pub is_signed: bool,
+    /// The key of the first valid signature on this connection.
+    pub access_key: Option<String>,
+    /// The connection counts towards the quota of that key.
+    pub is_admitted: bool,
 }
 
 struct Connection {
@@ -46,8 +53,8 @@ pub struct Server {
 
 impl Socket {
     /// Says whether the task has something new.
-    fn pump(&mut self, stream: StreamId, streams: &mut dyn Streams) -> bool {
-        let before = self.progress();
+    fn pump(&mut self, now: Instant, stream: StreamId, streams: &mut dyn Streams) -> bool {
+        let (before, sent) = (self.progress(), self.sent);
         while self.input.len() < self.wanted
             && let bytes @ [_, ..] = streams.readable(stream)
         {
@@ -67,6 +74,9 @@ impl Socket {
         self.has_ended =
             streams.state(stream) != StreamState::Open && streams.readable(stream).is_empty();
         let has_news = before != self.progress();
+        if has_news || sent != self.sent {
+            self.active_at = now;
+        }
         self.is_stalled &= !has_news;
         has_news
     }
@@ -77,7 +87,7 @@ impl Socket {
     }
 
     fn gives_way(&self) -> bool {
-        self.is_stalled && !self.is_signed
+        self.is_stalled && !self.is_admitted
     }
 }
 
@@ -98,11 +108,33 @@ impl Server {
         self.connections.len()
     }
 
-    pub fn step(&mut self, node: &Node, streams: &mut dyn Streams, spare_bytes: usize) {
+    /// Admits the signed connections whose key has fewer than `quota`, oldest first.
+    fn admit(&self, node: &Node, quota: usize) {
+        let sockets = || self.connections.iter().map(|it| &it.socket);
+        let is_waiting = |it: &Socket| it.access_key.is_some() && !it.is_admitted;
+        for socket in sockets().filter(|it| is_waiting(&it.borrow())) {
+            let is_rival =
+                |it: &Socket| it.is_admitted && it.access_key == socket.borrow().access_key;
+            if sockets().filter(|it| is_rival(&it.borrow())).count() < quota {
+                socket.borrow_mut().is_admitted = true;
+                node.state().has_news = true;
+            }
+        }
+    }
+
+    pub fn step(
+        &mut self,
+        now: Instant,
+        node: &Node,
+        streams: &mut dyn Streams,
+        spare_bytes: usize,
+    ) {
         self.connections.retain(|it| {
             let end = it.end.take();
             match end {
-                None => node.state().has_news |= it.socket.borrow_mut().pump(it.stream, streams),
+                None => {
+                    node.state().has_news |= it.socket.borrow_mut().pump(now, it.stream, streams)
+                }
                 Some(Ok(true)) => streams.park(it.stream, PORT),
                 Some(_) => {
                     streams.finish(it.stream);
@@ -112,6 +144,7 @@ impl Server {
             end.is_none()
         });
         let places = S3_REQUESTS_MAX.min(spare_bytes / REQUEST_BYTES);
+        self.admit(node, (places * 3 / 4).max(1));
         loop {
             let is_full = self.connections.len() >= places;
             let mut sockets = self.connections.iter().map(|it| it.socket.borrow());
