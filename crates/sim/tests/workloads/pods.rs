@@ -175,3 +175,12 @@ fn a_service_starts_after_those_that_it_depends_on() {
     node.expect("containers inspect job", "state exited");
     node.apply(&file("trap"), "service site: depends on job: ");
 }
+
+#[test]
+fn the_back_off_of_a_container_that_cannot_start_stays_at_its_maximum() {
+    let mut node = Node::new("", None);
+    node.0.ask(0, "schedule run sleep --secret missing");
+    // 1, 2, 4, 8, 16, 32 and 60 seconds.
+    node.0.run_for(Duration::from_secs(150));
+    node.expect("containers inspect sleep-1", "restarts 7 ");
+}

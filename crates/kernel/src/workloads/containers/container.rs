@@ -255,9 +255,11 @@ impl Container {
             Restart::OnFailure => state == State::Failed,
             Restart::Always => state != State::Stopped,
         };
+        // After a failed start, `started` still refers to an earlier run.
+        let was_running = self.state != State::Starting;
         self.state = state;
         if is_wanted {
-            if now.since(self.started) >= STEADY {
+            if was_running && now.since(self.started) >= STEADY {
                 self.tries = 0;
             }
             let pause = PAUSE_FIRST.as_nanos() << self.tries.min(6);
