@@ -267,10 +267,10 @@ limits! {
     COMPLIANCE_VIOLATIONS_MAX = 64;
     /// PCRs that are shown and quoted.
     PCRS_SHOWN = 16;
-    /// Events in the measurement log, including the firmware's.
-    EVENT_LOG_EVENTS_MAX = 256;
-    /// Bytes of the measurement log; QEMU's firmware uses 64 KiB.
-    EVENT_LOG_BYTES_MAX = 96 * 1024;
+    /// Bytes of the firmware's measurement log; QEMU's firmware uses 64 KiB.
+    FIRMWARE_LOG_BYTES_MAX = 96 * 1024;
+    /// Bytes of the measurement log, at most 1/16 of the heap; `tpm verify` hashes all of it.
+    EVENT_LOG_BYTES_MAX = 8 * 1024 * 1024;
     /// Bytes of a TPM command or response; every TPM supports 4 KiB minus a header.
     TPM_MESSAGE_BYTES_MAX = 3968;
     /// Queued jobs of the TPM.

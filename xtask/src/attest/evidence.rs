@@ -14,7 +14,7 @@ use crate::deadline::Deadline;
 use crate::session::Session;
 
 /// Twice what the kernel keeps; more is not fetched.
-const LOG_BYTES_MAX: usize = 192 * 1024;
+const LOG_BYTES_MAX: usize = 16 << 20;
 const LOOK_AGAIN_AFTER: Duration = Duration::from_millis(20);
 /// The state in which the kernel is not done with its own boot.
 const UNFINISHED: &str = "measuring";

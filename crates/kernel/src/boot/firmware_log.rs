@@ -1,9 +1,9 @@
 //! Copies the firmware's event log, as far as it has whole events.
 //!
-//! Limits: `EVENT_LOG_BYTES_MAX`. What is left out is said with its reason.
+//! Limits: `FIRMWARE_LOG_BYTES_MAX`. What is left out is said with its reason.
 
 use super::hand_over::FinalEvents;
-use crate::limits::EVENT_LOG_BYTES_MAX;
+use crate::limits::FIRMWARE_LOG_BYTES_MAX;
 use crate::security::measured::format::{self, Events};
 use alloc::boxed::Box;
 
@@ -27,7 +27,7 @@ pub struct FirmwareLog {
 }
 
 const DAMAGED: &str = "damaged; the events after the damage are missing";
-const TOO_LONG: &str = "longer than EVENT_LOG_BYTES_MAX; the last events are missing";
+const TOO_LONG: &str = "longer than FIRMWARE_LOG_BYTES_MAX; the last events are missing";
 const NO_FINAL_EVENTS: &str = "cannot read the firmware's table of final events";
 
 /// For an area that cannot be read.
@@ -44,7 +44,7 @@ pub fn of_area(area: &[u8]) -> FirmwareLog {
         return FirmwareLog::default();
     };
     let beginning = area.len() - events.rest().len();
-    let Some(room) = EVENT_LOG_BYTES_MAX.checked_sub(beginning) else {
+    let Some(room) = FIRMWARE_LOG_BYTES_MAX.checked_sub(beginning) else {
         return FirmwareLog::default();
     };
     let (length, doubt) = pass(&mut events, u64::MAX, room);
@@ -65,7 +65,7 @@ pub fn with_final_events<'a>(
         return known;
     };
     let (last, doubt) = final_events(&events, place, read);
-    let room = EVENT_LOG_BYTES_MAX - known.bytes.len();
+    let room = FIRMWARE_LOG_BYTES_MAX - known.bytes.len();
     let (length, too_long) = match last.len() <= room {
         true => (last.len(), None),
         // Nothing of it: half of the last events proves no more than none.

@@ -58,7 +58,7 @@ impl Security {
         Ok(())
     }
 
-    /// Audits the start of a virtual machine. The event log is short, so it gets each digest only once.
+    /// Audits the start of a virtual machine. The event log is bounded, so it gets each digest only once.
     pub fn measure_machine(
         &mut self,
         now: Instant,

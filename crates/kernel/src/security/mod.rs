@@ -59,6 +59,7 @@ pub struct Setup {
     /// An unpredictable seed.
     pub seed: Digest,
     pub secrets: SecretFacts,
+    pub heap_bytes: usize,
 }
 
 impl Security {
@@ -76,7 +77,7 @@ impl Security {
             policy: Policy::shipped(),
             audit,
             compliance: Compliance::new(),
-            measured: MeasuredBoot::new(setup.inputs, setup.path, seed),
+            measured: MeasuredBoot::new(setup.inputs, setup.path, seed, setup.heap_bytes),
             gate: GateCounts::default(),
             enforced: None,
             leased: BTreeSet::new(),

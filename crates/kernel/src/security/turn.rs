@@ -68,6 +68,7 @@ fn setup(around: &mut Around) -> Setup {
             // Without a token, nobody can change anything by HTTP.
             is_open_without: false,
         },
+        heap_bytes: around.memory().heap_bytes as usize,
         path: around.boot().path,
         inputs: around.machine.boot_inputs().clone(),
         seed,
@@ -162,7 +163,7 @@ impl Security {
             Err(error) => {
                 let error = match error {
                     MeasureError::LogFull => AnchorError::LogFull,
-                    MeasureError::TooMany => AnchorError::Refused,
+                    MeasureError::NoMemory | MeasureError::TooMany => AnchorError::Refused,
                 };
                 self.audit.on_anchored(now, anchor, Err(error));
             }

@@ -2,7 +2,7 @@
 
 use rayos_kernel::base::digest::{Digest, sha256};
 use rayos_kernel::base::time::Duration;
-use rayos_kernel::limits::EVENT_LOG_EVENTS_MAX;
+use rayos_kernel::security::Security;
 use rayos_kernel::security::measured::record::Record;
 use rayos_kernel::security::measured::request::NV_INDEX;
 use rayos_sim::framed::{Answer, Decoder, Event};
@@ -48,6 +48,10 @@ impl Desk {
 
     fn tpm(&mut self) -> &mut SimTpm {
         self.0.machine(0).tpm.as_mut().unwrap()
+    }
+
+    fn is_attested(&mut self) -> bool {
+        self.ask("tpm status | json").text.contains(r#""state":"attested""#)
     }
 
     fn ticks(&mut self) -> u64 {
@@ -254,20 +258,26 @@ fn a_tpm_that_is_to_be_left_alone_is_not_touched() {
 }
 
 #[test]
-fn a_full_log_refuses_extends_counts_them_and_launches_nothing() {
+fn thousands_of_programs_are_measured_and_only_a_full_log_launches_nothing() {
     let mut desk = Desk::with_tpm();
-    for _ in 0..EVENT_LOG_EVENTS_MAX {
+    desk.ask("version");
+    let refused = (0_u32..).find(|number| {
+        if number % 16 == 0 {
+            desk.maybe_ask("", Duration::from_millis(30));
+        }
+        let around = desk.0.kernel(0).around();
+        let (now, code) = (around.now(), sha256(&[&number.to_le_bytes()]));
+        around.get_mut::<Security>().measure_program(now, &code).is_err()
+    });
+    assert!(refused > Some(6_000), "{refused:?}");
+    assert!(desk.is_attested());
+    assert!(desk.ask("tpm log 5000").text.contains("5255"));
+    // Pending measurements had reserved more than they needed.
+    for _ in 0..16 {
         desk.maybe_ask("echo one; audit anchor", Duration::from_millis(400));
     }
-    let status = desk.ask("tpm status").text;
-    assert!(
-        status.contains("not attested: a measurement is missing"),
-        "{status}"
-    );
-    let refused = desk
-        .ask("limits | where name=EVENT_LOG_EVENTS_MAX | where refused>0")
-        .text;
-    assert!(refused.contains("EVENT_LOG_EVENTS_MAX"), "{refused}");
+    let refused = desk.ask("limits | where refused>0").text;
+    assert!(refused.contains("EVENT_LOG_BYTES_MAX"), "{refused}");
     let launched = desk.ask("device load start 1 console 1 1");
     assert!(!launched.has_succeeded);
     assert!(launched.text.contains("log is full"), "{}", launched.text);
@@ -281,6 +291,7 @@ fn a_full_log_refuses_extends_counts_them_and_launches_nothing() {
         desk.maybe_ask("version", Duration::from_millis(100));
     }
     assert_eq!(desk.number("tpm status", "refused"), before + 1);
+    assert!(!desk.is_attested());
     let loaded = desk.ask("tpm nv load | match force").text;
     assert!(loaded.contains("no"), "{loaded}");
 }

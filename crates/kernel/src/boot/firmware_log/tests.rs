@@ -99,7 +99,7 @@ fn a_log_that_is_too_long_is_cut_between_events() {
     let long = [first(&[SHA256]), one.repeat(200)].concat();
     let found = of_area(&long);
     assert_eq!(found.doubt, Some(TOO_LONG));
-    assert!(found.bytes.len() <= EVENT_LOG_BYTES_MAX);
+    assert!(found.bytes.len() <= FIRMWARE_LOG_BYTES_MAX);
     assert_eq!((found.bytes.len() - first(&[SHA256]).len()) % one.len(), 0);
 }
 
@@ -194,6 +194,6 @@ fn whatever_the_firmware_left_gives_whole_events_in_bounds() {
             known: prng.next_u64() % 4,
         };
         let both = with_final_events(&log, Some(place), &read);
-        assert!(both.bytes.starts_with(&alone.bytes) && both.bytes.len() <= EVENT_LOG_BYTES_MAX);
+        assert!(both.bytes.starts_with(&alone.bytes) && both.bytes.len() <= FIRMWARE_LOG_BYTES_MAX);
     }
 }

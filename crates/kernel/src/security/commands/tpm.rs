@@ -27,7 +27,8 @@ pub const ROWS: Rows = &[command(
         "status" [] "show the state of the TPM, the event log and the measured boot",
             LOOK, look(status);
         "pcrs" [] "read the PCRs", AUDIT, change(pcrs);
-        "log" [] "list the events in the event log", LOOK, look(log);
+        "log" [optional("FIRST", OFFSET)] "list 256 events of the event log: the newest, or from FIRST on",
+            LOOK, look(log);
         "log export" [optional("OFFSET", OFFSET)]
             "export the event log in hexadecimal, from OFFSET on", LOOK, look(export);
         "quote" [required("NONCE", Word::Text)]
@@ -42,6 +43,8 @@ pub const ROWS: Rows = &[command(
 
 /// Bytes of the log in one report; each takes two hexadecimal digits.
 const EXPORT_BYTES: usize = 8 * 1024;
+/// Events that fit into one report.
+const EVENTS_SHOWN: usize = 256;
 
 fn status(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
     let measured = &around.get::<Security>().measured;
@@ -88,10 +91,12 @@ fn known(text: Option<&str>) -> Value<'_> {
     }
 }
 
-fn log(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
+fn log(call: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
     let log = around.get::<Security>().measured.log();
     let mut table = report.table("events", &["event", "pcr", "type", "sha256", "what"]);
-    for (index, event) in log.events().enumerate() {
+    let newest = log.len().saturating_sub(EVENTS_SHOWN);
+ let first = call.number(0).map_or(newest, |first| first as usize);
+    for (index, event) in log.events().enumerate().skip(first).take(EVENTS_SHOWN) {
         let number = format_args!("{:#010x}", event.kind);
         let kind = kind_name(event.kind).map_or(Value::Format(number), Value::Text);
         let digest = event.digest(log.banks(), Algorithm::Sha256);

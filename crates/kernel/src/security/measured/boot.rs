@@ -5,7 +5,7 @@
 //! log and PCRs always agree. Without a TPM, or once it has failed, the PCRs are emulated
 //! by replaying the log, which every report calls `software (not attested)`.
 //!
-//! Limits: `EVENT_LOG_EVENTS_MAX`; `TPM_JOBS_MAX` pending measurements.
+//! Limits: `EVENT_LOG_BYTES_MAX`; `TPM_JOBS_MAX` pending measurements.
 //! Invariants: nothing is extended without room for it in the log; events are logged in the
 //! order of their measurement.
 
@@ -105,12 +105,11 @@ pub struct MeasuredBoot {
 }
 
 impl MeasuredBoot {
-    /// Allocates everything up front.
     #[inline(never)]
-    pub fn new(inputs: BootInputs, path: &'static str, seed: Digest) -> Box<Self> {
+    pub fn new(inputs: BootInputs, path: &'static str, seed: Digest, heap_bytes: usize) -> Box<Self> {
         Box::new(Self {
             client: Box::new(Client::new(seed)),
-            log: EventLog::new(),
+            log: EventLog::new(heap_bytes),
             root: Root::Sought,
             phases: Phases::default(),
             stage: Stage::Starting,
@@ -307,8 +306,8 @@ impl MeasuredBoot {
         match self.measure(now, Measurement::policy(version, &digest)) {
             Ok(_) => self.policy = self.in_force,
             // The log stays full, so there is no point in trying again.
-            Err(MeasureError::LogFull) => self.unmeasured = self.in_force,
-            Err(MeasureError::TooMany) => {}
+            Err(MeasureError::LogFull) => {self.unmeasured = self.in_force; self.doubt = Some(NOT_MEASURED);}
+            Err(MeasureError::NoMemory | MeasureError::TooMany) => {}
         }
     }
 
@@ -318,11 +317,7 @@ impl MeasuredBoot {
         now: Instant,
         measurement: Measurement,
     ) -> Result<Sequence, MeasureError> {
-        let (waiting, bytes) = (self.waiting.len(), measurement.data().len());
-        if !self.log.has_room(bytes.max(DATA_BYTES_MAX), waiting) {
-            self.log.on_refused();
-            return Err(MeasureError::LogFull);
-        }
+        self.log.reserve(measurement.pcr, DATA_BYTES_MAX, self.waiting.len() + 1)?;
         if self.waiting.space() == 0 {
             self.refused += 1;
             return Err(MeasureError::TooMany);
@@ -350,10 +345,7 @@ impl MeasuredBoot {
         while matches!(self.waiting.front(), Some((None, _)))
             && let Some((_, measurement)) = self.waiting.pop()
         {
-            let kept = self
-                .log
-                .push(measurement.pcr, measurement.kind, measurement.data());
-            crate::invariant!(kept.is_ok(), "a measurement has lost its place in the log");
+            self.log.push(measurement.pcr, measurement.kind, measurement.data());
             self.logged += 1;
             if let Some(phase) = measurement.ends {
                 self.phases.end(phase, now);
@@ -420,8 +412,7 @@ impl MeasuredBoot {
 
     /// Does the TPM cover the whole boot?
     pub fn is_attested(&self) -> bool {
-        let is_whole = self.doubt.is_none() && self.log.refused() == 0;
-        self.is_settled() && self.root == Root::Tpm && is_whole
+        self.is_settled() && self.root == Root::Tpm && self.doubt.is_none()
     }
 
     /// Why not, if there is a TPM.

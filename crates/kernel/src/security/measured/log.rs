@@ -1,20 +1,25 @@
 //! The event log: what was extended into which PCR, in order.
 //!
-//! Limits: `EVENT_LOG_EVENTS_MAX` events, `EVENT_LOG_BYTES_MAX` bytes.
+//! Limits: a share of the heap, up to `EVENT_LOG_BYTES_MAX`. No event can be dropped, because
+//! verifiers replay them all.
 //! Invariants: an event is logged completely or not at all; a separate hash of each event
 //! reveals which one was changed later.
 
 use super::bank::Bank;
 use super::format::{self, Banks, Events, LogError};
+use super::measurement::{MeasureError, pcr};
 use crate::base::digest::{Digest, sha256};
-use crate::base::fixed::Full;
 use crate::base::hash::Algorithm;
 use crate::base::metric::Usage;
-use crate::limits::{EVENT_LOG_BYTES_MAX, EVENT_LOG_EVENTS_MAX};
+use crate::limits::{EVENT_LOG_BYTES_MAX, FIRMWARE_LOG_BYTES_MAX, PCRS_SHOWN};
 use alloc::vec::Vec;
+
+const HEAP_OVER_LOG: usize = 16;
 
 pub struct EventLog {
     bytes: Vec<u8>,
+    bytes_max: usize,
+    anchor_bytes: usize,
     banks: Banks,
     /// A hash of each event, as it was logged.
     kept: Vec<Digest>,
@@ -39,7 +44,7 @@ impl AdoptError {
     pub const fn reason(self) -> &'static str {
         match self {
             Self::Damaged(error) => error.reason(),
-            Self::TooLong => "the log exceeds EVENT_LOG_EVENTS_MAX or EVENT_LOG_BYTES_MAX",
+            Self::TooLong => "the log exceeds FIRMWARE_LOG_BYTES_MAX",
             Self::UnknownBank => "the log has a bank with an unknown algorithm",
             Self::NoSha256 => "the log has no SHA-256 bank",
         }
@@ -47,12 +52,14 @@ impl AdoptError {
 }
 
 impl EventLog {
-    /// Allocates everything up front. The log starts with only a SHA-256 bank.
-    pub fn new() -> Self {
+    /// The log starts with only a SHA-256 bank.
+    pub fn new(heap_bytes: usize) -> Self {
         let mut log = Self {
-            bytes: Vec::with_capacity(EVENT_LOG_BYTES_MAX),
+            bytes: Vec::new(),
+ bytes_max: (heap_bytes / HEAP_OVER_LOG).clamp(2 * FIRMWARE_LOG_BYTES_MAX, EVENT_LOG_BYTES_MAX),
+ anchor_bytes: 0,
             banks: Banks::default(),
-            kept: Vec::with_capacity(EVENT_LOG_EVENTS_MAX),
+            kept: Vec::new(),
             firmware_events: 0,
             expected: Bank::new(),
             refused: 0,
@@ -87,7 +94,7 @@ impl EventLog {
             event.map_err(AdoptError::Damaged)?;
             count += 1;
         }
-        if count > EVENT_LOG_EVENTS_MAX || firmware.len() > EVENT_LOG_BYTES_MAX {
+        if firmware.len() > FIRMWARE_LOG_BYTES_MAX {
             return Err(AdoptError::TooLong);
         }
         self.bytes.clear();
@@ -103,25 +110,22 @@ impl EventLog {
         Ok(count)
     }
 
-    /// Is there room for one more event with `data_bytes`, after `waiting` others of that size?
-    pub fn has_room(&self, data_bytes: usize, waiting: usize) -> bool {
+    /// Ensures that `count` events of up to `data_bytes` can be pushed, the last one for `pcr`.
+    pub fn reserve(&mut self, pcr: u8, data_bytes: usize, count: usize) -> Result<(), MeasureError> {
         let digests: usize = self.banks.known().map(|bank| 2 + bank.digest_bytes()).sum();
-        let event_bytes = 16 + digests + data_bytes;
-        self.kept.len() + waiting < EVENT_LOG_EVENTS_MAX
-            && self.bytes.len() + event_bytes * (waiting + 1) <= EVENT_LOG_BYTES_MAX
-    }
-
-    /// Counts a measurement that was refused because the log is full.
-    pub fn on_refused(&mut self) {
-        self.refused += 1;
-    }
-
-    /// Adds an event; its digest is the hash of its data.
-    pub fn push(&mut self, pcr: u8, kind: u32, data: &[u8]) -> Result<(), Full> {
-        if !self.has_room(data.len(), 0) {
+        let needed = self.bytes.len() + (16 + digests + data_bytes) * count;
+        // Anyone who causes audit entries causes anchors, so these must not crowd out launches.
+        if needed > self.bytes_max || (pcr == pcr::AUDIT && self.anchor_bytes > self.bytes_max / 2) {
             self.refused += 1;
-            return Err(Full);
+            return Err(MeasureError::LogFull);
         }
+        let capacity = needed.next_power_of_two().min(self.bytes_max);
+        let reserved = self.bytes.try_reserve_exact(capacity - self.bytes.len());
+        reserved.and(self.kept.try_reserve(count)).map_err(|_| MeasureError::NoMemory)
+    }
+
+    /// Adds an event, after `reserve`. Its digest is the hash of its data.
+    pub fn push(&mut self, pcr: u8, kind: u32, data: &[u8]) {
         let begin = self.bytes.len();
         let bytes = &mut self.bytes;
         format::emit(pcr, kind, data, &self.banks, &mut |part| {
@@ -130,7 +134,19 @@ impl EventLog {
         let digest = Algorithm::Sha256.hash(&[data]);
         self.expected.extend(usize::from(pcr), digest.as_bytes());
         self.kept.push(sha256(&[&self.bytes[begin..]]));
-        Ok(())
+        if pcr == pcr::AUDIT {
+            self.anchor_bytes += self.bytes.len() - begin;
+        }
+    }
+
+    /// Returns the number of leading events whose replay gives `pcrs`, the firmware's at least.
+    pub fn matching_prefix(&self, pcrs: &[Digest; PCRS_SHOWN]) -> Option<usize> {
+        let (mut bank, mut events, mut count) = (Bank::new(), self.events(), 0);
+        while count < self.firmware_events || bank.shown::<PCRS_SHOWN>() != *pcrs {
+            bank.replay(&events.next()?, &self.banks);
+            count += 1;
+        }
+        Some(count)
     }
 
     pub fn bytes(&self) -> &[u8] {
@@ -179,13 +195,7 @@ impl EventLog {
     }
 
     pub fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {
-        visit(&usage!(EVENT_LOG_EVENTS_MAX, used: self.kept.len(), refused: self.refused));
-        visit(&usage!(EVENT_LOG_BYTES_MAX, used: self.bytes.len()));
-    }
-}
-
-impl Default for EventLog {
-    fn default() -> Self {
-        Self::new()
+        let usage = Usage::of("EVENT_LOG_BYTES_MAX", self.bytes_max);
+        visit(&usage.used(self.bytes.len() as u64).refused(self.refused));
     }
 }

@@ -129,6 +129,7 @@ impl Measurement {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum MeasureError {
     LogFull,
+    NoMemory,
     TooMany,
 }
 
@@ -136,6 +137,7 @@ impl MeasureError {
     pub const fn reason(self) -> &'static str {
         match self {
             Self::LogFull => "the event log is full; reboot to measure anything more",
+            Self::NoMemory => "no memory for the event log; see mem",
             Self::TooMany => "too many measurements are pending; try again",
         }
     }

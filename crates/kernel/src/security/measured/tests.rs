@@ -7,11 +7,10 @@ use super::log::{AdoptError, EventLog};
 use super::verify::{Misfit, verify};
 use crate::base::boot_inputs::{BootInputs, Measured};
 use crate::base::digest::{Digest, sha256};
-use crate::base::fixed::Full;
 use crate::base::hash::Algorithm;
 use crate::base::prng::Prng;
 use crate::base::time::{Duration, Instant};
-use crate::limits::{EVENT_LOG_EVENTS_MAX, PCRS_SHOWN};
+use crate::limits::PCRS_SHOWN;
 use crate::security::policy::Policy;
 use std::vec::Vec;
 
@@ -31,14 +30,14 @@ fn firmware_log() -> Vec<u8> {
 }
 
 fn filled() -> EventLog {
-    let mut log = EventLog::new();
+    let mut log = EventLog::new(0);
     assert_eq!(log.adopt(&firmware_log()), Ok(10));
     for (pcr, text) in [
         (4, "rayos command-line"),
         (8, "rayos kernel-code"),
         (9, "rayos ramdisk none"),
     ] {
-        log.push(pcr, EV_IPL, text.as_bytes()).unwrap();
+        log.push(pcr, EV_IPL, text.as_bytes());
     }
     log
 }
@@ -49,7 +48,7 @@ fn live(log: &EventLog) -> [Digest; PCRS_SHOWN] {
 
 #[test]
 fn the_beginning_is_what_the_profile_says() {
-    let log = EventLog::new();
+    let log = EventLog::new(0);
     let head = [
         &[0u8; 4][..],
         &[3, 0, 0, 0],
@@ -65,9 +64,9 @@ fn the_beginning_is_what_the_profile_says() {
 
 #[test]
 fn an_event_is_written_and_read_as_the_profile_says() {
-    let mut log = EventLog::new();
+    let mut log = EventLog::new(0);
     let begin = log.bytes().len();
-    log.push(8, EV_IPL, b"abc").unwrap();
+    log.push(8, EV_IPL, b"abc");
     let event = [
         &[8u8, 0, 0, 0, 0x0d, 0, 0, 0, 1, 0, 0, 0, 0x0b, 0][..],
         &sha256(&[b"abc"]),
@@ -137,7 +136,7 @@ fn what_is_no_log_is_refused_and_leaves_the_old_one() {
         assert_eq!(log.adopt(bytes), Err(error));
     }
     // SHA-256 with 20-byte digests: events after that could not be parsed.
-    let mut short_digests = EventLog::new().bytes().to_vec();
+    let mut short_digests = EventLog::new(0).bytes().to_vec();
     short_digests[32 + 30] = 20;
     let wrong = AdoptError::Damaged(LogError::WrongBanks);
     assert_eq!(log.adopt(&short_digests), Err(wrong));
@@ -162,17 +161,15 @@ fn what_is_no_log_is_refused_and_leaves_the_old_one() {
 }
 
 #[test]
-fn a_full_log_refuses_and_counts() {
-    let mut log = EventLog::new();
-    for _ in 0..EVENT_LOG_EVENTS_MAX {
-        log.push(12, EV_IPL, b"rayos audit").unwrap();
+fn anchors_leave_half_of_the_log_to_launches() {
+    let mut log = EventLog::new(16 << 20);
+    for (pcr, kib) in [(12, 512), (11, 1023)] {
+        while log.reserve(pcr, 100, 1).is_ok() {
+            log.push(pcr, EV_IPL, &[b'a'; 100]);
+        }
+        assert_eq!(log.bytes().len() >> 10, kib);
     }
-    let expected = live(&log);
-    assert_eq!(log.push(12, EV_IPL, b"one more"), Err(Full));
-    assert_eq!((log.refused(), live(&log)), (1, expected));
-    assert!(!log.has_room(0, 0));
-    log.begin(&[Algorithm::Sha256]);
-    assert!(!log.has_room(usize::MAX / 4, 0) && log.has_room(1000, 60));
+    assert_eq!(log.refused(), 2);
 }
 
 #[test]
@@ -238,11 +235,11 @@ fn ten_thousand_damaged_logs_are_read_to_their_end() {
     for _ in 0..10_000 {
         let mut bytes = whole.bytes().to_vec();
         damage(&mut bytes, &mut prng);
-        let mut log = EventLog::new();
+        let mut log = EventLog::new(0);
         match log.adopt(&bytes) {
             Ok(events) => {
                 adopted += 1;
-                assert!(events <= EVENT_LOG_EVENTS_MAX && log.events().count() == events);
+                assert_eq!(log.events().count(), events);
                 let _ = log.push(8, EV_IPL, b"rayos behind it");
                 assert_eq!(verify(&log, &live(&log)), Ok(()));
             }
@@ -291,7 +288,7 @@ fn a_slow_hash_of_the_code_does_not_keep_the_loop_awake() {
         ramdisk: None,
         firmware_log: Default::default(),
     };
-    let mut boot = MeasuredBoot::new(inputs, "pvh", [0; 32]);
+    let mut boot = MeasuredBoot::new(inputs, "pvh", [0; 32], 0);
     let late = Instant::ZERO + Duration::from_secs(60);
     for now in [Instant::ZERO, late] {
         boot.step(now, None, &Policy::default());
