@@ -30,8 +30,6 @@ pub struct TpmFacts {
     pub vendor_id: u16,
     pub device_id: u16,
     pub revision: u8,
-    /// Has it failed so often that it is left alone?
-    pub is_gone: bool,
     /// Exchanges that ended in a fault.
     pub faults: u64,
 }
@@ -91,7 +89,7 @@ impl fmt::Display for TpmFault {
                 )
             }
             Self::Aborted => f.write_str("the TPM cancelled the command; try again"),
-            Self::Gone => f.write_str("the TPM is gone; reboot to detect it again"),
+            Self::Gone => f.write_str("the TPM is gone; check the device"),
         }
     }
 }

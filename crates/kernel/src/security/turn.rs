@@ -23,6 +23,7 @@ use crate::base::token::Secret;
 use crate::base::tpm::TpmPort;
 use crate::base::verdict::Verdict;
 use crate::drivers::handlers::DeviceHandlers;
+use crate::drivers::tpm::client::TpmError;
 use crate::limits::POLICY_NAME_MAX;
 use crate::subsystem::{Around, Entry, Failure, FullName, Permit, Reply, Subsystem, Wanted};
 use alloc::boxed::Box;
@@ -52,7 +53,13 @@ pub fn ask_tpm(
 
 fn new(around: &mut Around) -> Box<dyn Subsystem> {
     let setup = setup(around);
-    Security::new(setup)
+    let mut security = Security::new(setup);
+    // The firmware describes a TPM that the driver could not open.
+    let boot = around.boot();
+    if boot.config.is_tpm_used && boot.missing.iter().any(|(device, _)| *device == "tpm") {
+        security.measured.on_tpm_lost(around.now(), &TpmError::Absent);
+    }
+    security
 }
 
 /// What the machine was booted from and what of it is secret.
@@ -123,7 +130,7 @@ impl Security {
             return;
         }
         let is_software = matches!(self.measured.root(), Root::Software(_));
-        let is_news = !self.told.is_settled || (is_software && !self.told.is_lost);
+        let is_news = !self.told.is_settled || is_software != self.told.is_lost;
         if is_news {
             self.told.is_settled = true;
             self.told.is_lost = is_software;
@@ -213,7 +220,11 @@ impl Subsystem for Security {
         if let Some(pause) = around.pauses.take(now, &mut self.pause_cursor) {
             self.measured.on_pause(pause, around.machine.tpm());
         }
+        let was_lost = self.measured.is_lost();
         Security::step(self, now, around.machine.tpm(), &around.handlers);
+        if was_lost && !self.measured.is_lost() {
+            around.note(Level::Info, "tpm", format_args!("the TPM has recovered"));
+        }
         self.measure_code(around);
         if let Some(reason) = self.measured.take_news() {
             around.note(Level::Error, "tpm", format_args!("{reason}"));

@@ -50,6 +50,8 @@ pub struct TpmSettings {
     pub fails_from: Option<u64>,
     /// The number of the command from which on nothing is answered.
     pub stalls_from: Option<u64>,
+    /// The number of one command that is executed, but answered too late.
+    pub late_at: Option<u64>,
 }
 
 impl Default for TpmSettings {
@@ -59,6 +61,7 @@ impl Default for TpmSettings {
             latency: Duration::from_millis(1),
             fails_from: None,
             stalls_from: None,
+ late_at: None,
         }
     }
 }
@@ -366,7 +369,6 @@ impl TpmPort for SimTpm {
             vendor_id: 0,
             device_id: 0,
             revision: 0,
-            is_gone: false,
             faults: self.faults,
         }
     }
@@ -380,7 +382,11 @@ impl TpmPort for SimTpm {
             .settings
             .stalls_from
             .is_some_and(|from| self.commands >= from);
-        self.pending = Some(match is_stalled {
+        let is_late = self.settings.late_at == Some(self.commands);
+        if is_late {
+            self.execute(command);
+        }
+        self.pending = Some(match is_stalled || is_late {
             true => {
                 let waited_for = "answer";
                 (now + PATIENCE, Err(TpmFault::TimedOut { waited_for }))

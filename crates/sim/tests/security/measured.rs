@@ -395,3 +395,35 @@ fn a_pause_during_the_boot_does_not_disable_the_tpm() {
     let status = desk.ask("tpm status | json").text;
     assert!(status.contains(r#""state":"attested""#), "{status}");
 }
+
+#[test]
+fn a_timeout_at_any_command_of_the_boot_is_recovered_from() {
+    let mut sound = Desk::with_tpm();
+    sound.ask("version");
+    for command in 1..=sound.tpm().commands() {
+        for (late_at, stalls_from) in [(Some(command), None), (None, Some(command))] {
+            let tpm = TpmSettings { late_at, stalls_from, ..TpmSettings::default() };
+            let mut desk = Desk::new(Some(tpm.clone()), "");
+            desk.0.run_for(Duration::from_secs(25));
+            desk.tpm().settings_mut().stalls_from = None;
+            desk.0.run_for(Duration::from_secs(15));
+            assert!(desk.is_attested(), "{tpm:?}");
+            for pcr in [0, 4, 8, 9, 10] {
+                assert_eq!(desk.register(pcr), sound.register(pcr), "{tpm:?}");
+            }
+        }
+    }
+}
+
+#[test]
+fn a_tpm_that_was_extended_during_an_outage_is_not_attested() {
+    let mut desk = Desk::with_tpm();
+    desk.ask("version");
+    desk.tpm().settings_mut().stalls_from = Some(0);
+    desk.ask("audit anchor");
+    desk.tpm().extend_unseen(8, &[7; 32]);
+    desk.tpm().settings_mut().stalls_from = None;
+    desk.0.run_for(Duration::from_secs(40));
+    assert!(desk.ask("tpm nv store").has_succeeded);
+    assert!(!desk.is_attested());
+}

@@ -55,6 +55,8 @@ enum Stage {
     Unsealing(Box<Read>, Answer<Request>),
     /// It does not have it.
     Locked(Failure),
+    /// The TPM is needed for the key, and has not recovered from a failure yet.
+    AwaitingTpm(Box<Read>),
     Founding(Secret, Founding),
     Running(Box<Running>),
     /// Its log means nothing to this kernel, which therefore leaves it as it is.
@@ -99,6 +101,7 @@ impl Stage {
             (Self::Unreadable(error), _) => {
                 Failure::new(format_args!("the log cannot be read: {error}"))
             }
+            (Self::AwaitingTpm(_), _) => "this node cannot sign until its TPM answers; see tpm status".into(),
             (Self::Locked(reason), _) => {
                 Failure::new(format_args!("this node cannot sign: {}", reason.text))
             }

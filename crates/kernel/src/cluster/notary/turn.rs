@@ -99,8 +99,11 @@ impl Notary {
             }
             return;
         };
-        let Stage::Reading(read) = &mut self.stage else {
-            return;
+        let is_recovering = around.get::<Security>().measured.is_recovering();
+        let read = match &mut self.stage {
+            Stage::Reading(read) => read,
+            Stage::AwaitingTpm(read) if !is_recovering => read,
+            _ => return,
         };
         if *around.get::<Security>().measured.root() == Root::Sought {
             // The key may be in the TPM, if there is one.
@@ -117,6 +120,7 @@ impl Notary {
             let _ = log.checkpoint(log.view().next);
         }
         self.stage = match read.key {
+ None | Some((_, Own::KeyInTpm(_))) if is_recovering => Stage::AwaitingTpm(Box::new(read)),
             None => {
                 let key = SigningKey::from_bytes(&around.seed());
                 match sealing::ask(
@@ -154,7 +158,10 @@ impl Notary {
     /// The TPM has answered.
     fn on_tpm(&mut self, request: Option<Request>, log: &mut Log, around: &Around) {
         let outcome = request.ok_or_else(|| Failure::from("it was switched off"));
+        let is_recovering = around.get::<Security>().measured.is_recovering();
         match core::mem::replace(&mut self.stage, Stage::Reading(Box::default())) {
+            Stage::Sealing(..) if is_recovering => self.stage = Stage::AwaitingTpm(Box::default()),
+            Stage::Unsealing(read, _) if is_recovering => self.stage = Stage::AwaitingTpm(read),
             Stage::Sealing(key, _) => {
                 let stored = outcome.and_then(|request| sealing::is_stored(&request));
                 if let Err(reason) = &stored {

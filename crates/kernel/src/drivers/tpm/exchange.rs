@@ -9,8 +9,6 @@ use crate::limits::TPM_MESSAGE_BYTES_MAX;
 use alloc::boxed::Box;
 use alloc::vec;
 
-/// Consecutive faults after which the TPM is disabled.
-pub const FAULTS_IN_A_ROW_MAX: u32 = 8;
 /// Bytes transferred per step.
 pub const CHUNK_BYTES: usize = 32;
 /// Steps per poll. A step transfers a chunk and accesses at most three more registers.
@@ -37,7 +35,6 @@ pub struct Exchange {
     since: Instant,
     until: Instant,
     next_look: Instant,
-    faults_in_a_row: u32,
     pub facts: TpmFacts,
 }
 
@@ -50,13 +47,11 @@ impl Exchange {
             since: Instant::ZERO,
             until: Instant::ZERO,
             next_look: Instant::ZERO,
-            faults_in_a_row: 0,
             facts: TpmFacts {
                 interface,
                 vendor_id: device_and_vendor as u16,
                 device_id: (device_and_vendor >> 16) as u16,
                 revision,
-                is_gone: false,
                 faults: 0,
             },
         }
@@ -64,9 +59,6 @@ impl Exchange {
 
     pub fn take_command(&mut self, command: &[u8]) -> Result<(), TpmFault> {
         let bytes = command.len();
-        if self.facts.is_gone {
-            return Err(TpmFault::Gone);
-        }
         match self.message.get_mut(..bytes) {
             Some(place) if bytes >= HEADER_BYTES => place.copy_from_slice(command),
             _ => return Err(TpmFault::BadCommand { bytes }),
@@ -142,14 +134,7 @@ impl Exchange {
                 bytes: bytes as u64,
             }),
         });
-        match result {
-            Ok(_) => self.faults_in_a_row = 0,
-            Err(_) => {
-                self.faults_in_a_row += 1;
-                self.facts.faults += 1;
-                self.facts.is_gone |= self.faults_in_a_row >= FAULTS_IN_A_ROW_MAX;
-            }
-        }
+        self.facts.faults += u64::from(result.is_err());
         result
     }
 }

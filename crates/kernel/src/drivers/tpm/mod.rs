@@ -16,7 +16,7 @@ use crate::base::tpm::TpmPort;
 use crate::drivers::acpi::{TpmInterface, TpmTable};
 use alloc::boxed::Box;
 pub use end::{PATIENCE, shut_down};
-pub use exchange::{ACCESSES_A_POLL_MAX, FAULTS_IN_A_ROW_MAX};
+pub use exchange::ACCESSES_A_POLL_MAX;
 
 /// The standard address of the TPM in PCs: five localities of one page each.
 pub const REGISTERS_ADDRESS: u64 = 0xfed4_0000;

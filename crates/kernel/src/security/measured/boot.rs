@@ -2,8 +2,9 @@
 //!
 //! The boot has six phases; with a TPM, commands are accepted only after the last. Every
 //! measurement takes the same path: the TPM extends the PCR, then the event is logged. So
-//! log and PCRs always agree. Without a TPM, or once it has failed, the PCRs are emulated
-//! by replaying the log, which every report calls `software (not attested)`.
+//! log and PCRs always agree. Without a TPM, or while it is failing, the PCRs are emulated
+//! by replaying the log, which every report calls `software (not attested)`. When
+//! the TPM answers again, it is extended with the events that it has missed.
 //!
 //! Limits: `EVENT_LOG_BYTES_MAX`; `TPM_JOBS_MAX` pending measurements.
 //! Invariants: nothing is extended without room for it in the log; events are logged in the
@@ -54,6 +55,19 @@ enum Stage {
     Settled,
 }
 
+/// The steps from a transient failure back to `Root::Tpm`.
+#[derive(Clone, Copy)]
+enum Recovery {
+    RetryAt(Instant),
+    /// An extend that timed out may still have taken effect; only the PCRs can tell.
+    Reading(JobId),
+    /// With the index of the event in the log.
+    Extending(JobId, usize),
+}
+
+const RETRY_DELAY_MIN: Duration = Duration::from_secs(1);
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(30);
+
 /// The state of a machine whose TPM does not cover the whole boot.
 pub const NOT_MEASURED: &str = "not attested: a measurement is missing";
 const MORE_THAN_LOGGED: &str =
@@ -89,6 +103,9 @@ pub struct MeasuredBoot {
     /// Why the machine is not attested in spite of its TPM.
     doubt: Option<&'static str>,
     is_lost: bool,
+    recovery: Option<Recovery>,
+    /// Never reset, so that a TPM that keeps failing does not flood the log.
+    retry_delay: Duration,
     /// Version and digest of the policy in force.
     in_force: Option<(u64, Digest)>,
     /// The policy that was measured last.
@@ -125,6 +142,7 @@ impl MeasuredBoot {
             firmware_problem: None,
             doubt: None,
             is_lost: false,
+ recovery: None, retry_delay: RETRY_DELAY_MIN,
             in_force: None,
             policy: None,
             unmeasured: None,
@@ -156,7 +174,7 @@ impl MeasuredBoot {
             Stage::Hashing => {}
             Stage::Measuring if self.waiting.is_empty() => self.become_settled(now),
             Stage::Measuring => {}
-            Stage::Settled => self.maybe_measure_policy(now),
+            Stage::Settled => { self.maybe_retry(now); self.maybe_measure_policy(now); }
         }
     }
 
@@ -171,7 +189,7 @@ impl MeasuredBoot {
     pub fn next_deadline(&self, now: Instant) -> Option<Instant> {
         match self.stage {
             Stage::Measuring if self.waiting.is_empty() => Some(now),
-            Stage::Settled => self.client.next_deadline(now),
+            Stage::Settled => self.client.next_deadline(now).into_iter().chain(self.retry_at()).min(),
             // Without a TPM there is nothing to give up, and a deadline in the past would starve the job that hashes.
             _ => self
                 .client
@@ -224,7 +242,7 @@ impl MeasuredBoot {
         let firmware_log = core::mem::take(&mut self.inputs.firmware_log);
         let mut is_adopted = false;
         // Without the TPM's PCRs the firmware's log cannot be verified, so it is not used.
-        if is_tpm && !firmware_log.is_empty() {
+        if (is_tpm || self.is_recovering()) && !firmware_log.is_empty() {
             match self.log.adopt(&firmware_log) {
                 Ok(_) => is_adopted = true,
                 Err(error) => self.firmware_problem = Some(error.reason()),
@@ -323,7 +341,7 @@ impl MeasuredBoot {
             return Err(MeasureError::TooMany);
         }
         let job = match self.root {
-            Root::Tpm => Some(self.extend(&measurement)?),
+            Root::Tpm => Some(self.extend(measurement.pcr.into(), measurement.data())?),
             _ => None,
         };
         // There is room; it was checked above.
@@ -332,10 +350,8 @@ impl MeasuredBoot {
         Ok(self.logged + self.waiting.len() as u64)
     }
 
-    fn extend(&mut self, measurement: &Measurement) -> Result<JobId, MeasureError> {
-        let banks = self.client.banks();
-        let digests = BankDigests::of_data(banks, measurement.data());
-        let pcr = u32::from(measurement.pcr);
+    fn extend(&mut self, pcr: u32, data: &[u8]) -> Result<JobId, MeasureError> {
+        let digests = BankDigests::of_data(self.client.banks(), data);
         let job = self.client.request(Job::Extend { pcr, digests });
         job.map_err(|_| MeasureError::TooMany)
     }
@@ -354,6 +370,12 @@ impl MeasuredBoot {
     }
 
     fn on_done(&mut self, now: Instant, id: JobId, result: Result<Answer, TpmError>) {
+        if matches!(self.recovery, Some(Recovery::Reading(job) | Recovery::Extending(job, _)) if job == id) {
+            return self.on_recovery_step(now, result);
+        }
+        if let Err(error) = &result && error.is_transient() {
+            self.on_tpm_lost(now, error);
+        }
         let extending = self.waiting.front().and_then(|(job, _)| *job);
         let id = Some(id);
         if extending == id {
@@ -385,18 +407,79 @@ impl MeasuredBoot {
         self.log_what_is_done(now);
     }
 
-    /// The TPM has failed: the PCRs are emulated from now on.
-    fn on_tpm_lost(&mut self, now: Instant, error: &TpmError) {
+    /// The TPM has failed: the PCRs are emulated until it recovers.
+    pub fn on_tpm_lost(&mut self, now: Instant, error: &TpmError) {
+        if matches!(self.root, Root::Software(_)) {
+            return;
+        }
+        self.recovery = error.is_transient().then(|| self.back_off(now));
         let reason = Text::format(format_args!("the TPM failed: {error}"));
         match self.root {
             Root::Sought => self.begin(now, Root::Software(reason.clone())),
-            Root::Tpm => self.root = Root::Software(reason.clone()),
-            Root::Software(_) => return,
+            _ => self.root = Root::Software(reason.clone()),
         }
         self.is_lost = true;
         self.news = Some(reason);
-        self.waiting.iter_mut().for_each(|(job, _)| *job = None);
+        // Later extends must not overtake a failed one: the TPM has to hold a prefix of the log.
+        for job in self.waiting.iter_mut().filter_map(|(job, _)| job.take()) {
+            self.client.cancel(job);
+        }
         self.log_what_is_done(now);
+    }
+
+    fn back_off(&mut self, now: Instant) -> Recovery {
+        let delay = self.retry_delay;
+        self.retry_delay = delay.plus(delay).min(RETRY_DELAY_MAX);
+        Recovery::RetryAt(now + delay)
+    }
+
+    const fn retry_at(&self) -> Option<Instant> {
+        match self.recovery {
+            Some(Recovery::RetryAt(at)) => Some(at),
+            _ => None,
+        }
+    }
+
+    fn maybe_retry(&mut self, now: Instant) {
+        if self.retry_at().is_some_and(|at| at <= now) {
+            self.client.restart(now);
+            let job = self.client.request(Job::ReadPcrs);
+            self.recovery = Some(job.map_or_else(|_| self.back_off(now), Recovery::Reading));
+        }
+    }
+
+    /// Extends the next event that the TPM lacks, or completes the recovery.
+    fn on_recovery_step(&mut self, now: Instant, result: Result<Answer, TpmError>) {
+        let extended = match (result, self.recovery) {
+            (Err(error), _) => {
+                self.recovery = error.is_transient().then(|| self.back_off(now));
+                return;
+            }
+            (Ok(Answer::Pcrs(pcrs)), _) => self.log.matching_prefix(&pcrs.values),
+            (Ok(_), Some(Recovery::Extending(_, index))) => Some(index + 1),
+            (Ok(_), _) => None,
+        };
+        let missing = extended.and_then(|index| {
+            let event = self.log.events().nth(index)?;
+            Some((index, event.pcr, event.data.to_vec()))
+        });
+        if let Some((index, pcr, data)) = missing {
+            self.recovery = Some(match self.extend(pcr, &data) {
+                Ok(job) => Recovery::Extending(job, index),
+                Err(_) => self.back_off(now),
+            });
+            return;
+        }
+        if extended.is_none() {
+            self.doubt = Some(MORE_THAN_LOGGED);
+        }
+        (self.root, self.recovery, self.is_lost) = (Root::Tpm, None, false);
+        self.look_at_kept();
+    }
+
+    /// Whether the TPM has failed and is being retried.
+    pub const fn is_recovering(&self) -> bool {
+        self.recovery.is_some()
     }
 
     /// Can commands be accepted? With a TPM only after everything is measured; otherwise the

@@ -133,6 +133,17 @@ pub enum TpmError {
     },
 }
 
+impl TpmError {
+    /// Whether the TPM gave no usable answer, so that a later attempt may succeed.
+    pub fn is_transient(&self) -> bool {
+        match self {
+            Self::Fault(_) | Self::Malformed(_) | Self::Late => true,
+            Self::Refused { code, .. } => code.is_passing(),
+            _ => false,
+        }
+    }
+}
+
 impl From<Malformed> for TpmError {
     fn from(malformed: Malformed) -> Self {
         Self::Malformed(malformed)

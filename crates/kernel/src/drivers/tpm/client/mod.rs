@@ -146,12 +146,20 @@ impl Client {
                 break;
             }
         }
-        let facts = port.facts();
-        self.facts = Some(facts);
+        self.facts = Some(port.facts());
         self.port_deadline = port.next_deadline(now);
-        if facts.is_gone && self.running.is_none() {
-            self.state = ClientState::Failed(TpmError::Fault(TpmFault::Gone));
+    }
+
+    /// Starts a failed TPM again. The PCRs of one that is already started keep their values.
+    pub fn restart(&mut self, now: Instant) {
+        if matches!(self.state, ClientState::Failed(error) if error.is_transient()) {
+            (self.state, self.starts, self.start_at) = (ClientState::Starting, 0, now);
         }
+    }
+
+    /// Drops a job without an answer, unless it has already started.
+    pub fn cancel(&mut self, job: JobId) {
+        self.queue.retain(|(id, _)| *id != job);
     }
 
     /// Takes a pause of the machine out of the timeouts of the running job.

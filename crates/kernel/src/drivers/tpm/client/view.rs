@@ -10,7 +10,7 @@ pub enum ClientState {
     Absent,
     Starting,
     Ready,
-    /// Final until the machine reboots.
+    /// Refuses all jobs until `Client::restart`.
     Failed(TpmError),
 }
 

@@ -7,7 +7,6 @@ use crate::base::prng::Prng;
 use crate::base::time::{Duration, Instant};
 use crate::drivers::tpm::REGISTERS_ADDRESS;
 use crate::drivers::tpm::crb::Crb;
-use crate::drivers::tpm::exchange::FAULTS_IN_A_ROW_MAX;
 use crate::drivers::tpm::tis::Tis;
 
 const SEEDS: u64 = 10_000;
@@ -57,7 +56,7 @@ fn after_random_registers_a_correct_device_is_used_again() {
         let model = TisModel::new(tis_model::Defect::None, seed);
         let mut port = Tis::new(model.clone()).unwrap();
         let command = command(40);
-        for _ in 0..FAULTS_IN_A_ROW_MAX - 1 {
+        for _ in 0..7 {
             model.set_defect(tis_model::Defect::Random(3));
             run(&mut port, &model, Instant::ZERO, &command);
         }

@@ -7,7 +7,6 @@ use crate::base::pause::Pause;
 use crate::base::time::{Duration, Instant};
 use crate::base::tpm::{TpmFault, TpmPort};
 use crate::drivers::tpm::crb::Crb;
-use crate::drivers::tpm::exchange::FAULTS_IN_A_ROW_MAX;
 use crate::drivers::tpm::tis::Tis;
 use crate::drivers::tpm::{REGISTERS_ADDRESS, REGISTERS_BYTES};
 
@@ -206,23 +205,14 @@ fn a_device_that_vanishes_is_gone_at_every_moment() {
 }
 
 #[test]
-fn a_device_that_only_fails_is_left_alone_and_one_good_answer_saves_it() {
+fn a_device_is_usable_again_after_many_faults() {
     let (model, mut port) = tis();
-    for _ in 0..FAULTS_IN_A_ROW_MAX - 1 {
-        model.set_defect(tis_model::Defect::NoRoom);
-        run(&mut port, &model, START, &command(12));
+    model.set_defect(tis_model::Defect::NoRoom);
+    for _ in 0..20 {
+        assert!(run(&mut port, &model, START, &command(12)).result.is_err());
     }
     model.set_defect(tis_model::Defect::None);
     assert!(run(&mut port, &model, START, &command(12)).result.is_ok());
-    model.set_defect(tis_model::Defect::NoRoom);
-    for _ in 0..FAULTS_IN_A_ROW_MAX {
-        assert!(!port.facts().is_gone);
-        run(&mut port, &model, START, &command(12));
-    }
-    assert!(port.facts().is_gone);
-    model.set_defect(tis_model::Defect::None);
-    let answer = run(&mut port, &model, START, &command(12)).result;
-    assert_eq!(answer, Err(TpmFault::Gone));
 }
 
 #[test]

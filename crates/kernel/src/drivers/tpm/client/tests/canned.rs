@@ -93,7 +93,6 @@ impl TpmPort for Canned<'_> {
             vendor_id: 0,
             device_id: 0,
             revision: 0,
-            is_gone: false,
             faults: 0,
         }
     }
