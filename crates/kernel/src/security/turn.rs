@@ -261,6 +261,7 @@ impl Subsystem for Security {
                 "Can a TPM prove what was booted?",
                 Value::from(is_attested),
             ),
+ ("tpm_has_failed", "Does the machine have a TPM that does not work?", Value::from(self.measured.is_lost())),
         ];
         hand_out(&[], visit, &measured);
         self.gate.visit(&[], visit);

@@ -44,6 +44,10 @@ impl Node {
         self.expect("containers apply a.yaml", part);
     }
 
+    fn tpm(&mut self) -> &mut rayos_sim::SimTpm {
+        self.0.machine(0).tpm.as_mut().unwrap()
+    }
+
     fn cut_power(&mut self) {
         self.0.crash(0);
         self.0.restart(0);
@@ -130,6 +134,9 @@ fn with_a_key_a_secret_is_not_on_the_disk_in_the_clear() {
             node.0.machine(0).tpm = Some(rayos_sim::SimTpm::new(TpmSettings::default(), 9));
             node.cut_power();
             node.expect("containers inspect secret", "cannot decrypt the secret key");
+            node.0.machine(0).tpm = None;
+            node.cut_power();
+            node.expect("containers secrets create key key", "has no disk key");
         }
     }
 }
@@ -183,4 +190,51 @@ fn the_back_off_of_a_container_that_cannot_start_stays_at_its_maximum() {
     // 1, 2, 4, 8, 16, 32 and 60 seconds.
     node.0.run_for(Duration::from_secs(150));
     node.expect("containers inspect sleep-1", "restarts 7 ");
+}
+
+#[test]
+fn secrets_stay_encrypted_during_a_tpm_outage_and_work_again_after_it() {
+    let mut node = Node::new("", Some(TpmSettings::default()));
+    node.0.put_file(0, "key", b"open-sesame").unwrap();
+    node.expect("containers secrets create key key", "stored");
+    node.expect("containers run secret --secret key --restart always -m 128K", "started");
+    let before = node.tpm().commands();
+    node.cut_power();
+    let per_boot = node.tpm().commands() - before;
+    // The last commands of a boot load the keys.
+    for command in [1, per_boot - 3] {
+        node.tpm().settings_mut().stalls_from = Some(node.tpm().commands() + command);
+        node.cut_power();
+        node.0.run_for(Duration::from_secs(45));
+        node.expect("containers secrets create key key", "see tpm status");
+        node.expect("containers inspect secret", "see tpm status");
+        node.expect("monitor alerts", "tpm-failed firing");
+        node.expect(&format!("containers run hello --name h{command} -m 128K"), "started");
+        node.tpm().settings_mut().stalls_from = None;
+        node.0.run_for(Duration::from_secs(100));
+        node.expect("containers logs secret", "open-sesame");
+        node.expect("containers secrets", "key yes");
+        node.expect("bft status", "in the TPM");
+    }
+}
+
+#[test]
+fn no_secret_is_stored_if_the_tpm_refuses_the_key() {
+    let tpm = TpmSettings { owner: "somebody-else".into(), ..TpmSettings::default() };
+    let mut node = Node::new("", Some(tpm));
+    node.0.put_file(0, "key", b"open-sesame").unwrap();
+    node.expect("containers secrets create key key", "tpm-owner");
+    node.expect("containers secrets remove key", "no secret is called");
+}
+
+#[test]
+fn a_service_without_ready_replicas_raises_an_alert_unless_it_is_scaled_to_zero() {
+    let mut node = Node::new("", None);
+    node.0.ask(0, "schedule run sleep --memory 128K");
+    node.0.ask(0, "schedule run trap --memory 128K");
+    node.0.run_for(Duration::from_secs(75));
+    node.expect("monitor alerts", "service-down service=trap firing");
+    node.0.answer_of(0, "schedule scale trap 0");
+    node.0.run_for(Duration::from_secs(30));
+    assert!(!node.0.answer_of(0, "monitor alerts").contains("service-down"));
 }

@@ -32,9 +32,9 @@ use watcher::{Origin, Watcher};
 
 limits! {
     /// Rules for alerts, the shipped ones included.
-    ALERT_RULES_MAX = 32;
-    /// Measurements that rules follow: one rule for every limit, and some for disks and cores.
-    ALERT_SERIES_MAX = 384;
+    ALERT_RULES_MAX = 36;
+    /// Measurements that rules follow: one rule for every limit and service, and some for disks and cores.
+    ALERT_SERIES_MAX = 512;
     /// Events that `monitor history` remembers.
     ALERT_EVENTS_MAX = 1024;
     /// Alerts that wait until the webhook's receiver takes them.

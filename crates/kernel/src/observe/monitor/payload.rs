@@ -14,10 +14,11 @@ use core::fmt::{self, Display, Write};
 /// What the format has for a time that nobody knows.
 const NO_TIME: &str = "0001-01-01T00:00:00Z";
 /// What all nodes of a cluster measure alike. Their alerts about it are one and the same for whoever receives them.
-const SHARED: [&str; 5] = [
+const SHARED: [&str; 6] = [
     "cluster_nodes_gone",
     "raft_leader",
     "raft_members",
+    "schedule_replicas_ready",
     "store_keys",
     "store_used_bytes",
 ];

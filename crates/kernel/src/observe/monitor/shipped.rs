@@ -3,7 +3,7 @@
 use crate::base::alert_rule::Rule;
 
 /// `docs/alerts.md` explains them.
-const RULES: [&str; 15] = [
+const RULES: [&str; 17] = [
     "memory-low memory_free_bytes < 5% of memory_total_bytes for 1m until 8% critical after 10m",
     "heap-full heap_used_bytes > 90% of heap_total_bytes for 30s until 85% critical after 10m",
     "disk-slow disk_latency > 200ms for 1m",
@@ -17,6 +17,8 @@ const RULES: [&str; 15] = [
     "leader-lost raft_leader < 1 for 15s quiet 10s critical",
     "traces-lost otlp_spans_dropped > 0/s quiet 10m",
     "logs-lost syslog_dropped > 0/s quiet 10m",
+    "service-down schedule_replicas_ready < 1 for 1m quiet 10s critical",
+    "tpm-failed tpm_has_failed > 0 for 15s critical",
     "audit-broken audit_is_broken > 0 critical",
     "threat threat_alerts > 0/s quiet 10m info",
 ];

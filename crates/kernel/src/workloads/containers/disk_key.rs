@@ -9,9 +9,11 @@ use crate::base::log::Level;
 use crate::cluster::transport::cipher;
 use crate::drivers::tpm::client::TpmError;
 use crate::security::measured::boot::Root;
-use crate::security::measured::request::{KeySlot, Request, TpmRequest};
+use crate::security::measured::request::{KeySlot, NV_INDEX, Request, TpmRequest};
 use crate::security::{Security, ask_tpm};
 use crate::subsystem::{Answer, Around, question};
+use alloc::format;
+use alloc::string::String;
 use alloc::vec::Vec;
 use hkdf::Hkdf;
 use sha2::Sha256;
@@ -60,6 +62,11 @@ pub enum KeySearch {
     Needed,
     /// With the new key, if that is being stored.
     Asked(Answer<Request>, Option<DiskKey>),
+    /// The TPM has failed. It is asked again when it has recovered.
+    Unavailable,
+    /// The TPM works, but does not store or return the key.
+    Refused(TpmError),
+    /// `None` only if the machine has no TPM, or `tpm=off` is set.
     Done(Option<DiskKey>),
 }
 
@@ -79,21 +86,23 @@ impl KeySearch {
         matches!(self, Self::Asked(answer, _) if answer.has_come())
     }
 
-    pub const fn key(&self) -> Option<DiskKey> {
+    /// Fails if the machine should have a key, so that nothing falls back to plain text.
+    pub fn key(&self) -> Result<Option<DiskKey>, String> {
         match self {
-            Self::Done(key) => *key,
-            _ => None,
+            Self::Done(key) => Ok(*key),
+            Self::Refused(error) => Err(format!("no disk key from the TPM: {error}")),
+            _ => Err("the TPM has not provided the disk key; see tpm status, and try again when it works".into()),
         }
     }
 
     pub fn step(&mut self, around: &mut Around) {
         *self = match self {
-            Self::Needed => Self::look(around),
+            Self::Needed | Self::Unavailable => Self::look(around),
             Self::Asked(answer, new) => match answer.take() {
                 Some(request) => Self::on_answer(around, request.ok(), *new),
                 None => return,
             },
-            Self::Unneeded | Self::Done(_) => return,
+            Self::Unneeded | Self::Refused(_) | Self::Done(_) => return,
         };
     }
 
@@ -102,8 +111,10 @@ impl KeySearch {
             // The fingerprint makes guessing slow. It is public if the token is the same, so it is not enough.
             return Self::Done(Some(DiskKey(secret.fingerprint()).derive(secret.expose())));
         }
-        match around.get::<Security>().measured.root() {
+        let measured = &around.get::<Security>().measured;
+ match measured.root() {
             Root::Sought => Self::Needed,
+ Root::Software(_) if measured.is_lost() => Self::Unavailable,
             Root::Software(_) => Self::Done(None),
             Root::Tpm => Self::ask(around, None),
         }
@@ -121,7 +132,11 @@ impl KeySearch {
     fn on_answer(around: &mut Around, request: Option<Request>, new: Option<DiskKey>) -> Self {
         let loaded = request.as_ref().and_then(Request::key).map(DiskKey);
         match request.as_ref().and_then(Request::outcome) {
-            Some(Ok(_)) => Self::Done(new.or(loaded)),
+            Some(Ok(_)) => match new.or(loaded) {
+  None => Self::Refused(TpmError::Foreign { index: NV_INDEX + KeySlot::Disk as u32 }),
+  key => Self::Done(key),
+},
+Some(Err(error)) if error.is_transient() => Self::Unavailable,
             Some(Err(TpmError::NotStored { .. })) if new.is_none() => {
                 let key = DiskKey(around.seed());
                 Self::ask(around, Some(key))
@@ -129,7 +144,7 @@ impl KeySearch {
             Some(Err(error)) => {
                 let text = format_args!("no disk key from the TPM: {error}");
                 around.note(Level::Error, "containers", text);
-                Self::Done(None)
+                Self::Refused(*error)
             }
             None => Self::Needed,
         }

@@ -29,6 +29,7 @@ limits! {
 
 /// An RSA key of 4096 bits in PEM fits.
 pub const SECRET_BYTES_MAX: usize = 4096;
+const NO_KEY: &str = "this node has no disk key; boot with its TPM or disk-key";
 const NAME: Argument = required("NAME", Word::Text);
 
 pub const ROWS: Rows = &[more(
@@ -55,8 +56,8 @@ pub struct Secret {
 }
 
 impl Secrets {
-    fn key_of(&self, name: &str) -> Option<DiskKey> {
-        Some(self.key.key()?.derive(b"secret").derive(name.as_bytes()))
+    fn key_of(&self, name: &str) -> Result<Option<DiskKey>, Trouble> {
+        Ok(self.key.key()?.map(|key| key.derive(b"secret").derive(name.as_bytes())))
     }
 
     fn find(&self, name: &str) -> Result<&Secret, Trouble> {
@@ -66,15 +67,14 @@ impl Secrets {
 
     pub fn get(&self, name: &str) -> Result<Vec<u8>, Trouble> {
         let secret = self.find(name)?;
-        let value = match secret.is_encrypted {
-            true => self.key_of(name).and_then(|key| key.decrypt(&secret.bytes)),
-            false => Some(secret.bytes.clone()),
-        };
-        value.ok_or_else(|| {
-            format!(
-                "cannot decrypt the secret {name}; boot with its TPM or disk-key, or store it again"
-            )
-        })
+        if !secret.is_encrypted {
+            return Ok(secret.bytes.clone());
+        }
+        let value = self.key_of(name).and_then(|key| {
+            let value = key.ok_or(NO_KEY)?.decrypt(&secret.bytes);
+            Ok(value.ok_or("the disk key has changed; boot with the old TPM or disk-key, or store it again")?)
+        });
+        value.map_err(|why| format!("cannot decrypt the secret {name}: {why}"))
     }
 
     /// Copies them into the program's own files, which exist only in memory.
@@ -107,10 +107,15 @@ impl Containers {
         users.map(|it| it.name.as_str())
     }
 
-    fn set_secret(&mut self, name: &str, value: Vec<u8>) -> Result<(), &'static str> {
-        let encrypted = self.secrets.key_of(name).map(|key| key.encrypt(&value));
+    /// Returns whether the secret is encrypted.
+    fn set_secret(&mut self, name: &str, value: Vec<u8>) -> Result<bool, Trouble> {
+        let encrypted = self.secrets.key_of(name)?.map(|key| key.encrypt(&value));
+        let is_encrypted = encrypted.is_some();
+        if !is_encrypted && self.secrets.all.values().any(|it| it.is_encrypted) {
+            return Err(format!("{NO_KEY}, or remove the encrypted secrets first"));
+        }
         let secret = Secret {
-            is_encrypted: encrypted.is_some(),
+            is_encrypted,
             bytes: encrypted.unwrap_or(value),
         };
         let old = self.secrets.all.insert(name.into(), secret);
@@ -119,10 +124,10 @@ impl Containers {
             self.secrets.all.remove(name);
             self.secrets.all.extend(old.map(|old| (name.into(), old)));
             self.counters.refused += 1;
-            return Err("no room for the secret; remove another one");
+            return Err("no room for the secret; remove another one".into());
         }
         self.memory.is_changed = true;
-        Ok(())
+        Ok(is_encrypted)
     }
 }
 
@@ -171,18 +176,15 @@ async fn store(cx: &mut Cx, name: &str, value: Vec<u8>) -> Result<(), Failure> {
         files::is_ready(around) && !around.get::<Containers>().secrets.key.is_pending()
     };
     cx.until(is_ready).await;
-    cx.with(|around, _| {
+    let is_encrypted = cx.with(|around, _| {
         let logs = around.get::<Storage>().home.logs();
         logs.ok_or("no disk is formatted for RayOS; see storage format")?;
-        if around.get::<Containers>().secrets.key.is_pending() {
-            return Err("the TPM has not answered yet; try again");
-        }
         around.get_mut::<Containers>().set_secret(name, value)
     })?;
     remembered(cx).await;
-    let how = match cx.with(|around, _| around.get::<Containers>().secrets.key.key()) {
-        Some(_) => "",
-        None => " unencrypted; encryption needs a TPM or the setting disk-key",
+    let how = match is_encrypted {
+ true => "",
+ false => " unencrypted; encryption needs a TPM or the setting disk-key",
     };
     cx.say(format_args!("stored secret {name}{how}"));
     Ok(())

@@ -60,6 +60,7 @@ impl Containers {
                 .secrets
                 .key
                 .key()
+.unwrap_or_default()
                 .filter(|_| !first.settings.is_scheduled);
             self.loader = Some(Loader::new(digest, around, key));
         }

@@ -435,6 +435,11 @@ impl Subsystem for Scheduler {
                 visit,
                 &[("schedule_replicas_missing", help, missing)],
             );
+            if service.replicas > 0 {
+                let help = "Ready replicas of a service that is not scaled to zero.";
+                let ready = ("schedule_replicas_ready", help, Value::Level(ready as u64));
+                hand_out(&[("service", name)], visit, &[ready]);
+            }
         }
     }
 }
