@@ -88,7 +88,7 @@ mod interop {
         // The others cannot be stored as images, and have no code.
         let all = rounds.iter().zip(hostile::mutants());
         let valid: Vec<_> = all
-            .filter(|(_, bytes)| Program::check(bytes).is_ok())
+            .filter(|(_, bytes)| Program::new(bytes).is_ok())
             .collect();
         for batch in valid.chunks(NATIVE_PROGRAMS_MAX - 1) {
             let mut codes = vec![handler.clone()];

@@ -57,7 +57,9 @@ fn new(around: &mut Around) -> Box<dyn Subsystem> {
     // The firmware describes a TPM that the driver could not open.
     let boot = around.boot();
     if boot.config.is_tpm_used && boot.missing.iter().any(|(device, _)| *device == "tpm") {
-        security.measured.on_tpm_lost(around.now(), &TpmError::Absent);
+        security
+            .measured
+            .on_tpm_lost(around.now(), &TpmError::Absent);
     }
     security
 }
@@ -261,7 +263,11 @@ impl Subsystem for Security {
                 "Can a TPM prove what was booted?",
                 Value::from(is_attested),
             ),
- ("tpm_has_failed", "Does the machine have a TPM that does not work?", Value::from(self.measured.is_lost())),
+            (
+                "tpm_has_failed",
+                "Does the machine have a TPM that does not work?",
+                Value::from(self.measured.is_lost()),
+            ),
         ];
         hand_out(&[], visit, &measured);
         self.gate.visit(&[], visit);

@@ -61,7 +61,7 @@ impl Default for TpmSettings {
             latency: Duration::from_millis(1),
             fails_from: None,
             stalls_from: None,
- late_at: None,
+            late_at: None,
         }
     }
 }

@@ -51,7 +51,9 @@ impl Desk {
     }
 
     fn is_attested(&mut self) -> bool {
-        self.ask("tpm status | json").text.contains(r#""state":"attested""#)
+        self.ask("tpm status | json")
+            .text
+            .contains(r#""state":"attested""#)
     }
 
     fn ticks(&mut self) -> u64 {
@@ -267,7 +269,10 @@ fn thousands_of_programs_are_measured_and_only_a_full_log_launches_nothing() {
         }
         let around = desk.0.kernel(0).around();
         let (now, code) = (around.now(), sha256(&[&number.to_le_bytes()]));
-        around.get_mut::<Security>().measure_program(now, &code).is_err()
+        around
+            .get_mut::<Security>()
+            .measure_program(now, &code)
+            .is_err()
     });
     assert!(refused > Some(6_000), "{refused:?}");
     assert!(desk.is_attested());
@@ -402,7 +407,11 @@ fn a_timeout_at_any_command_of_the_boot_is_recovered_from() {
     sound.ask("version");
     for command in 1..=sound.tpm().commands() {
         for (late_at, stalls_from) in [(Some(command), None), (None, Some(command))] {
-            let tpm = TpmSettings { late_at, stalls_from, ..TpmSettings::default() };
+            let tpm = TpmSettings {
+                late_at,
+                stalls_from,
+                ..TpmSettings::default()
+            };
             let mut desk = Desk::new(Some(tpm.clone()), "");
             desk.0.run_for(Duration::from_secs(25));
             desk.tpm().settings_mut().stalls_from = None;

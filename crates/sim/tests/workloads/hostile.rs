@@ -179,3 +179,21 @@ fn a_link_cannot_blow_a_path_up() {
     let outcome = (stat.unwrap().function)(&mut world, &mut Guest(&mut [b'a'; 64]), &arguments);
     assert_eq!(outcome, Err(Stop::Failed(Errno::NameTooLong)));
 }
+
+#[test]
+fn translation_is_charged_to_the_limit_of_the_container() {
+    let mut node = Node::with_neighbour();
+    let mut run = |depth| {
+        let module = hostile::module(&format!(
+            "{} {} (loop (br_if 0 (i32.gt_s (memory.grow (i32.const 1)) (i32.const 0)))) (call $exit (memory.size))",
+            "block ".repeat(depth),
+            "end ".repeat(depth)
+        ));
+        node.run("deep", &module, Duration::from_secs(1))
+    };
+    assert_eq!(run(100).unwrap(), "exit code 16");
+    assert_eq!(run(1_300).unwrap(), "exit code 8");
+    assert!(run(5_000).unwrap_err().contains("--memory"));
+    assert!(run(30_000).unwrap_err().contains("not enough memory"));
+    node.expect_neighbour();
+}

@@ -1,6 +1,7 @@
 //! Containers, virtual machines and their scheduler.
 
 mod core_suite;
+mod footprint;
 mod handler;
 mod hostile;
 mod pods;

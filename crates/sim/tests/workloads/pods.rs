@@ -197,7 +197,10 @@ fn secrets_stay_encrypted_during_a_tpm_outage_and_work_again_after_it() {
     let mut node = Node::new("", Some(TpmSettings::default()));
     node.0.put_file(0, "key", b"open-sesame").unwrap();
     node.expect("containers secrets create key key", "stored");
-    node.expect("containers run secret --secret key --restart always -m 128K", "started");
+    node.expect(
+        "containers run secret --secret key --restart always -m 128K",
+        "started",
+    );
     let before = node.tpm().commands();
     node.cut_power();
     let per_boot = node.tpm().commands() - before;
@@ -209,7 +212,10 @@ fn secrets_stay_encrypted_during_a_tpm_outage_and_work_again_after_it() {
         node.expect("containers secrets create key key", "see tpm status");
         node.expect("containers inspect secret", "see tpm status");
         node.expect("monitor alerts", "tpm-failed firing");
-        node.expect(&format!("containers run hello --name h{command} -m 128K"), "started");
+        node.expect(
+            &format!("containers run hello --name h{command} -m 128K"),
+            "started",
+        );
         node.tpm().settings_mut().stalls_from = None;
         node.0.run_for(Duration::from_secs(100));
         node.expect("containers logs secret", "open-sesame");
@@ -220,7 +226,10 @@ fn secrets_stay_encrypted_during_a_tpm_outage_and_work_again_after_it() {
 
 #[test]
 fn no_secret_is_stored_if_the_tpm_refuses_the_key() {
-    let tpm = TpmSettings { owner: "somebody-else".into(), ..TpmSettings::default() };
+    let tpm = TpmSettings {
+        owner: "somebody-else".into(),
+        ..TpmSettings::default()
+    };
     let mut node = Node::new("", Some(tpm));
     node.0.put_file(0, "key", b"open-sesame").unwrap();
     node.expect("containers secrets create key key", "tpm-owner");
@@ -236,5 +245,10 @@ fn a_service_without_ready_replicas_raises_an_alert_unless_it_is_scaled_to_zero(
     node.expect("monitor alerts", "service-down service=trap firing");
     node.0.answer_of(0, "schedule scale trap 0");
     node.0.run_for(Duration::from_secs(30));
-    assert!(!node.0.answer_of(0, "monitor alerts").contains("service-down"));
+    assert!(
+        !node
+            .0
+            .answer_of(0, "monitor alerts")
+            .contains("service-down")
+    );
 }

@@ -101,7 +101,9 @@ impl Stage {
             (Self::Unreadable(error), _) => {
                 Failure::new(format_args!("the log cannot be read: {error}"))
             }
-            (Self::AwaitingTpm(_), _) => "this node cannot sign until its TPM answers; see tpm status".into(),
+            (Self::AwaitingTpm(_), _) => {
+                "this node cannot sign until its TPM answers; see tpm status".into()
+            }
             (Self::Locked(reason), _) => {
                 Failure::new(format_args!("this node cannot sign: {}", reason.text))
             }

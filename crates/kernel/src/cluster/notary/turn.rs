@@ -120,7 +120,9 @@ impl Notary {
             let _ = log.checkpoint(log.view().next);
         }
         self.stage = match read.key {
- None | Some((_, Own::KeyInTpm(_))) if is_recovering => Stage::AwaitingTpm(Box::new(read)),
+            None | Some((_, Own::KeyInTpm(_))) if is_recovering => {
+                Stage::AwaitingTpm(Box::new(read))
+            }
             None => {
                 let key = SigningKey::from_bytes(&around.seed());
                 match sealing::ask(

@@ -95,7 +95,7 @@ fn log(call: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Fail
     let log = around.get::<Security>().measured.log();
     let mut table = report.table("events", &["event", "pcr", "type", "sha256", "what"]);
     let newest = log.len().saturating_sub(EVENTS_SHOWN);
- let first = call.number(0).map_or(newest, |first| first as usize);
+    let first = call.number(0).map_or(newest, |first| first as usize);
     for (index, event) in log.events().enumerate().skip(first).take(EVENTS_SHOWN) {
         let number = format_args!("{:#010x}", event.kind);
         let kind = kind_name(event.kind).map_or(Value::Format(number), Value::Text);

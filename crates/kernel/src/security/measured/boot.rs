@@ -123,7 +123,12 @@ pub struct MeasuredBoot {
 
 impl MeasuredBoot {
     #[inline(never)]
-    pub fn new(inputs: BootInputs, path: &'static str, seed: Digest, heap_bytes: usize) -> Box<Self> {
+    pub fn new(
+        inputs: BootInputs,
+        path: &'static str,
+        seed: Digest,
+        heap_bytes: usize,
+    ) -> Box<Self> {
         Box::new(Self {
             client: Box::new(Client::new(seed)),
             log: EventLog::new(heap_bytes),
@@ -142,7 +147,8 @@ impl MeasuredBoot {
             firmware_problem: None,
             doubt: None,
             is_lost: false,
- recovery: None, retry_delay: RETRY_DELAY_MIN,
+            recovery: None,
+            retry_delay: RETRY_DELAY_MIN,
             in_force: None,
             policy: None,
             unmeasured: None,
@@ -174,7 +180,10 @@ impl MeasuredBoot {
             Stage::Hashing => {}
             Stage::Measuring if self.waiting.is_empty() => self.become_settled(now),
             Stage::Measuring => {}
-            Stage::Settled => { self.maybe_retry(now); self.maybe_measure_policy(now); }
+            Stage::Settled => {
+                self.maybe_retry(now);
+                self.maybe_measure_policy(now);
+            }
         }
     }
 
@@ -189,7 +198,12 @@ impl MeasuredBoot {
     pub fn next_deadline(&self, now: Instant) -> Option<Instant> {
         match self.stage {
             Stage::Measuring if self.waiting.is_empty() => Some(now),
-            Stage::Settled => self.client.next_deadline(now).into_iter().chain(self.retry_at()).min(),
+            Stage::Settled => self
+                .client
+                .next_deadline(now)
+                .into_iter()
+                .chain(self.retry_at())
+                .min(),
             // Without a TPM there is nothing to give up, and a deadline in the past would starve the job that hashes.
             _ => self
                 .client
@@ -324,7 +338,10 @@ impl MeasuredBoot {
         match self.measure(now, Measurement::policy(version, &digest)) {
             Ok(_) => self.policy = self.in_force,
             // The log stays full, so there is no point in trying again.
-            Err(MeasureError::LogFull) => {self.unmeasured = self.in_force; self.doubt = Some(NOT_MEASURED);}
+            Err(MeasureError::LogFull) => {
+                self.unmeasured = self.in_force;
+                self.doubt = Some(NOT_MEASURED);
+            }
             Err(MeasureError::NoMemory | MeasureError::TooMany) => {}
         }
     }
@@ -335,7 +352,8 @@ impl MeasuredBoot {
         now: Instant,
         measurement: Measurement,
     ) -> Result<Sequence, MeasureError> {
-        self.log.reserve(measurement.pcr, DATA_BYTES_MAX, self.waiting.len() + 1)?;
+        self.log
+            .reserve(measurement.pcr, DATA_BYTES_MAX, self.waiting.len() + 1)?;
         if self.waiting.space() == 0 {
             self.refused += 1;
             return Err(MeasureError::TooMany);
@@ -361,7 +379,8 @@ impl MeasuredBoot {
         while matches!(self.waiting.front(), Some((None, _)))
             && let Some((_, measurement)) = self.waiting.pop()
         {
-            self.log.push(measurement.pcr, measurement.kind, measurement.data());
+            self.log
+                .push(measurement.pcr, measurement.kind, measurement.data());
             self.logged += 1;
             if let Some(phase) = measurement.ends {
                 self.phases.end(phase, now);
@@ -370,10 +389,13 @@ impl MeasuredBoot {
     }
 
     fn on_done(&mut self, now: Instant, id: JobId, result: Result<Answer, TpmError>) {
-        if matches!(self.recovery, Some(Recovery::Reading(job) | Recovery::Extending(job, _)) if job == id) {
+        if matches!(self.recovery, Some(Recovery::Reading(job) | Recovery::Extending(job, _)) if job == id)
+        {
             return self.on_recovery_step(now, result);
         }
-        if let Err(error) = &result && error.is_transient() {
+        if let Err(error) = &result
+            && error.is_transient()
+        {
             self.on_tpm_lost(now, error);
         }
         let extending = self.waiting.front().and_then(|(job, _)| *job);

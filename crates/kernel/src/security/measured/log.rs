@@ -56,8 +56,9 @@ impl EventLog {
     pub fn new(heap_bytes: usize) -> Self {
         let mut log = Self {
             bytes: Vec::new(),
- bytes_max: (heap_bytes / HEAP_OVER_LOG).clamp(2 * FIRMWARE_LOG_BYTES_MAX, EVENT_LOG_BYTES_MAX),
- anchor_bytes: 0,
+            bytes_max: (heap_bytes / HEAP_OVER_LOG)
+                .clamp(2 * FIRMWARE_LOG_BYTES_MAX, EVENT_LOG_BYTES_MAX),
+            anchor_bytes: 0,
             banks: Banks::default(),
             kept: Vec::new(),
             firmware_events: 0,
@@ -111,17 +112,25 @@ impl EventLog {
     }
 
     /// Ensures that `count` events of up to `data_bytes` can be pushed, the last one for `pcr`.
-    pub fn reserve(&mut self, pcr: u8, data_bytes: usize, count: usize) -> Result<(), MeasureError> {
+    pub fn reserve(
+        &mut self,
+        pcr: u8,
+        data_bytes: usize,
+        count: usize,
+    ) -> Result<(), MeasureError> {
         let digests: usize = self.banks.known().map(|bank| 2 + bank.digest_bytes()).sum();
         let needed = self.bytes.len() + (16 + digests + data_bytes) * count;
         // Anyone who causes audit entries causes anchors, so these must not crowd out launches.
-        if needed > self.bytes_max || (pcr == pcr::AUDIT && self.anchor_bytes > self.bytes_max / 2) {
+        if needed > self.bytes_max || (pcr == pcr::AUDIT && self.anchor_bytes > self.bytes_max / 2)
+        {
             self.refused += 1;
             return Err(MeasureError::LogFull);
         }
         let capacity = needed.next_power_of_two().min(self.bytes_max);
         let reserved = self.bytes.try_reserve_exact(capacity - self.bytes.len());
-        reserved.and(self.kept.try_reserve(count)).map_err(|_| MeasureError::NoMemory)
+        reserved
+            .and(self.kept.try_reserve(count))
+            .map_err(|_| MeasureError::NoMemory)
     }
 
     /// Adds an event, after `reserve`. Its digest is the hash of its data.

@@ -240,7 +240,7 @@ fn ten_thousand_damaged_logs_are_read_to_their_end() {
             Ok(events) => {
                 adopted += 1;
                 assert_eq!(log.events().count(), events);
-                let _ = log.push(8, EV_IPL, b"rayos behind it");
+                log.push(8, EV_IPL, b"rayos behind it");
                 assert_eq!(verify(&log, &live(&log)), Ok(()));
             }
             Err(_) => refused += 1,

@@ -121,7 +121,7 @@ pub struct Container {
     burst: Duration,
     has_waited: bool,
     pub memory_bytes: usize,
-    /// What its memory may grow to, while it is alive.
+    /// Its memory limit, while it is alive.
     pub reserved_bytes: usize,
     /// Its volumes, while it has a program.
     pub mounts: Vec<Mount>,
@@ -267,6 +267,17 @@ impl Container {
             self.due = Some(now + Duration::from_nanos(pause.min(PAUSE_MOST.as_nanos())));
             self.state = State::Restarting;
         }
+    }
+
+    /// What the interpreter leaves of the limit as linear memory.
+    pub fn memory_bytes_max(&self) -> usize {
+        let footprint = self
+            .program
+            .as_ref()
+            .map(Program::footprint)
+            .unwrap_or_default();
+        self.reserved_bytes
+            .saturating_sub(footprint.charged_bytes(self.reserved_bytes))
     }
 
     /// Does it wait for a program that has to be read first?

@@ -112,9 +112,9 @@ impl KeySearch {
             return Self::Done(Some(DiskKey(secret.fingerprint()).derive(secret.expose())));
         }
         let measured = &around.get::<Security>().measured;
- match measured.root() {
+        match measured.root() {
             Root::Sought => Self::Needed,
- Root::Software(_) if measured.is_lost() => Self::Unavailable,
+            Root::Software(_) if measured.is_lost() => Self::Unavailable,
             Root::Software(_) => Self::Done(None),
             Root::Tpm => Self::ask(around, None),
         }
@@ -133,10 +133,12 @@ impl KeySearch {
         let loaded = request.as_ref().and_then(Request::key).map(DiskKey);
         match request.as_ref().and_then(Request::outcome) {
             Some(Ok(_)) => match new.or(loaded) {
-  None => Self::Refused(TpmError::Foreign { index: NV_INDEX + KeySlot::Disk as u32 }),
-  key => Self::Done(key),
-},
-Some(Err(error)) if error.is_transient() => Self::Unavailable,
+                None => Self::Refused(TpmError::Foreign {
+                    index: NV_INDEX + KeySlot::Disk as u32,
+                }),
+                key => Self::Done(key),
+            },
+            Some(Err(error)) if error.is_transient() => Self::Unavailable,
             Some(Err(TpmError::NotStored { .. })) if new.is_none() => {
                 let key = DiskKey(around.seed());
                 Self::ask(around, Some(key))

@@ -188,12 +188,14 @@ pub async fn keep(
 ) -> Result<Image, Failure> {
     let size = bytes.len() as u64;
     let checked = cx.with(|around, _| {
-        around.start_job(Order::usual(CHECK), move || -> Result<_, String> {
+        let budget_bytes = around.get::<Containers>().load_budget_bytes(around);
+        // Long jobs run one at a time, so two checks never spend the same budget.
+        around.start_job(Order::long(CHECK), move || -> Result<_, String> {
             let digest = sha256(&[&bytes]);
             if expected.is_some_and(|expected| expected != digest) {
                 return Err("the program does not match its digest".into());
             }
-            Program::check(&bytes)?;
+            Program::check(&bytes, budget_bytes)?;
             Ok((digest, bytes))
         })
     })?;

@@ -1,5 +1,6 @@
 //! Interprets programs, with wasmi. A slice ends when its fuel is spent.
 
+use super::footprint::Footprint;
 use super::migration::interpreted::Opened;
 use super::migration::transit::{self, Innards, Transit};
 use super::program::{Code, Running, TABLE_ELEMENTS_MAX, TABLES_MAX, Trouble, Turn, ask, check};
@@ -31,6 +32,7 @@ const PAGE_BYTES: u64 = 64 << 10;
 pub struct Program {
     linker: Arc<Linker<Inside>>,
     module: Module,
+    footprint: Footprint,
 }
 
 struct Instance {
@@ -80,6 +82,7 @@ fn config() -> Config {
     let mut config = Config::default();
     config
         .consume_fuel(true)
+        .ignore_custom_sections(true)
         // Each would have the whole limit.
         .wasm_multi_memory(false)
         .set_max_recursion_depth(DEPTH_MAX)
@@ -89,8 +92,9 @@ fn config() -> Config {
 }
 
 impl Program {
-    pub fn new(bytes: &[u8]) -> Result<Self, Trouble> {
+    pub fn new(bytes: &[u8], budget_bytes: usize) -> Result<Self, Trouble> {
         sections::check(bytes)?;
+        let footprint = Footprint::of(bytes, budget_bytes)?;
         let parse = |engine| Module::new(&engine, bytes).map_err(|error| error.to_string());
         let mut module = parse(engine())?;
         // Else its functions would be translated at their first call, which may be in the pause of a migration.
@@ -108,7 +112,11 @@ impl Program {
             matches!(module.get_export("_start"), Some(ExternType::Func(_))),
         )?;
         let linker = Arc::new(linker(module.engine()).map_err(|error| error.to_string())?);
-        Ok(Self { linker, module })
+        Ok(Self {
+            linker,
+            module,
+            footprint,
+        })
     }
 }
 
@@ -125,6 +133,10 @@ impl Code for Program {
             }
             _ => 0,
         }
+    }
+
+    fn footprint(&self) -> Footprint {
+        self.footprint
     }
 
     fn exports(&self, name: &str) -> bool {
@@ -261,7 +273,7 @@ impl Instance {
             let store = &mut self.store;
             // What runs before the program's entry cannot wait, and has one slice for all of it.
             store.set_fuel(SLICE_FUEL)?;
-            let Program { linker, module } = &self.program;
+            let Program { linker, module, .. } = &self.program;
             let instance = self
                 .made
                 .insert(linker.instantiate_and_start(&mut *store, module)?);

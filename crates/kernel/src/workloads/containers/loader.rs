@@ -28,6 +28,8 @@ const PATIENCE: Duration = Duration::from_secs(10);
 pub struct Loader {
     pub digest: Digest,
     began: Instant,
+    /// For the file and its footprint.
+    budget_bytes: usize,
     /// Of the tag, if code is kept.
     key: Option<DiskKey>,
     /// It tries the kept code first, and then the module.
@@ -46,12 +48,13 @@ enum Stage {
 }
 
 impl Loader {
-    pub fn new(digest: Digest, around: &Around, key: Option<DiskKey>) -> Self {
+    pub fn new(digest: Digest, around: &Around, key: Option<DiskKey>, budget_bytes: usize) -> Self {
         let both = key.zip(around.boot().config.compiler);
         let key = both.map(|(key, compiler)| key.derive(b"code").derive(&compiler).derive(&digest));
         Self {
             digest,
             began: around.now(),
+            budget_bytes,
             key,
             is_at_code: key.is_some(),
             stage: Stage::Waiting(around.now()),
@@ -119,6 +122,10 @@ impl Loader {
 
     fn check(&self, around: &mut Around, bytes: Vec<u8>) -> Stage {
         let (digest, key) = (self.digest, self.key.filter(|_| self.is_at_code));
+        let budget_bytes = self
+            .budget_bytes
+            .saturating_sub(bytes.len())
+            .min(around.spare_bytes());
         let checked = around.start_job(Order::long(CHECK), move || -> Checked {
             if let Some(key) = key {
                 let code = key
@@ -128,7 +135,7 @@ impl Loader {
             }
             let file = Hashed::new(&bytes);
             match file.digest() == digest {
-                true => Program::of(file),
+                true => Program::of(file, budget_bytes),
                 false => Err("the image is damaged on the disk; pull it again".into()),
             }
         });

@@ -14,6 +14,7 @@ mod conduct;
 mod container;
 mod disk_key;
 mod docker;
+mod footprint;
 mod handler;
 mod image_commands;
 mod images;
@@ -75,6 +76,7 @@ use crate::base::time::Instant;
 use crate::net::stream::ServicePorts;
 use crate::subsystem::{Around, Call, Entry, Failure};
 use alloc::boxed::Box;
+use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
 
@@ -189,6 +191,19 @@ impl Containers {
     /// The largest program that is taken: checking one takes some times its size.
     pub fn file_bytes_max(around: &Around) -> usize {
         PROGRAM_BYTES_MAX.min((around.memory().heap_bytes / HEAP_OVER_PROGRAMS / 4) as usize)
+    }
+
+    /// The heap that one more program may take. Loaded programs can still grow to their footprints, and other
+    /// services allocate meanwhile.
+    fn load_budget_bytes(&self, around: &Around) -> usize {
+        let loaded = self.all.iter().filter_map(|it| {
+            Some((
+                it.settings.digest,
+                it.program.as_ref()?.footprint().total_bytes(),
+            ))
+        });
+        let loaded: BTreeMap<_, _> = loaded.collect();
+        around.spare_bytes().saturating_sub(loaded.values().sum()) / 4 * 3
     }
 
     const NO_IMAGE: &str = "no image has that name; see containers images";

@@ -2,6 +2,7 @@
 //!
 //! There are two engines: one interprets, and starts at once; the other runs what the compiler has made of a program.
 
+pub use super::footprint::Footprint;
 use super::handler::Handler;
 use super::interpreted;
 /// For the tests of WebAssembly itself.
@@ -46,6 +47,10 @@ pub(super) trait Code: Send + Sync {
     fn code(&self) -> Option<Digest>;
     /// The memory that it has from the start.
     fn memory_bytes(&self) -> usize;
+    /// Compiled programs translate nothing.
+    fn footprint(&self) -> Footprint {
+        Footprint::default()
+    }
     fn exports(&self, name: &str) -> bool;
     fn start(&self, world: World, memory_bytes: usize) -> Result<Box<dyn Running>, Trouble>;
 }
@@ -70,22 +75,28 @@ pub enum Turn {
 }
 
 impl Program {
-    /// Could it run?
-    pub fn check(bytes: &[u8]) -> Result<(), Trouble> {
-        let interpreted = interpreted::Program::new(bytes).map(drop);
+    /// Could it run? The interpreter gets at most `budget_bytes` of the heap.
+    pub fn check(bytes: &[u8], budget_bytes: usize) -> Result<(), Trouble> {
+        let interpreted = interpreted::Program::new(bytes, budget_bytes).map(drop);
         // The compiler knows more of WebAssembly.
-        interpreted.or_else(|_| Self::new(bytes).map(drop))
+        interpreted.or_else(|_| Self::of(Hashed::new(bytes), budget_bytes).map(drop))
     }
 
-    /// Compiles it if this node has the compiler, which takes a while.
+    /// Loads a program outside of a node, with the budget of a small one.
+    #[cfg(not(target_os = "none"))]
     pub fn new(bytes: &[u8]) -> Result<Self, Trouble> {
-        Self::of(Hashed::new(bytes)).map(|(program, _)| program)
+        Self::of(Hashed::new(bytes), 32 << 20).map(|(program, _)| program)
     }
 
-    /// The same for a caller that needs the digest, too, and the code if the compiler has made some.
-    pub fn of(file: Hashed<'_>) -> Result<(Self, Option<Vec<u8>>), Trouble> {
+    /// Compiles it if this node has the compiler, which takes a while, and then returns the code, too.
+    pub fn of(file: Hashed<'_>, budget_bytes: usize) -> Result<(Self, Option<Vec<u8>>), Trouble> {
         let bytes = file.bytes();
-        let interpret = || Ok((Self(Arc::new(interpreted::Program::new(bytes)?)), None));
+        let interpret = || {
+            Ok((
+                Self(Arc::new(interpreted::Program::new(bytes, budget_bytes)?)),
+                None,
+            ))
+        };
         #[cfg(target_os = "none")]
         match native::Program::new(file) {
             Some(Ok((program, code))) => return Ok((Self(Arc::new(program)), code)),
@@ -125,6 +136,10 @@ impl Program {
     /// The memory that it has from the start.
     pub fn memory_bytes(&self) -> usize {
         self.0.memory_bytes()
+    }
+
+    pub fn footprint(&self) -> Footprint {
+        self.0.footprint()
     }
 
     pub(super) fn exports(&self, name: &str) -> bool {

@@ -62,7 +62,7 @@ impl Containers {
             name: &it.settings.name,
             started: it.started,
             memory_bytes: it.memory_bytes as u64,
-            limit_bytes: it.reserved_bytes as u64,
+            limit_bytes: it.memory_bytes_max() as u64,
             busy: it.busy,
             is_computing: it.state == State::Running && it.is_busy(),
             is_on_core: matches!(it.body, Body::Away(_)),

@@ -57,7 +57,10 @@ pub struct Secret {
 
 impl Secrets {
     fn key_of(&self, name: &str) -> Result<Option<DiskKey>, Trouble> {
-        Ok(self.key.key()?.map(|key| key.derive(b"secret").derive(name.as_bytes())))
+        Ok(self
+            .key
+            .key()?
+            .map(|key| key.derive(b"secret").derive(name.as_bytes())))
     }
 
     fn find(&self, name: &str) -> Result<&Secret, Trouble> {
@@ -72,7 +75,9 @@ impl Secrets {
         }
         let value = self.key_of(name).and_then(|key| {
             let value = key.ok_or(NO_KEY)?.decrypt(&secret.bytes);
-            Ok(value.ok_or("the disk key has changed; boot with the old TPM or disk-key, or store it again")?)
+            Ok(value.ok_or(
+                "the disk key has changed; boot with the old TPM or disk-key, or store it again",
+            )?)
         });
         value.map_err(|why| format!("cannot decrypt the secret {name}: {why}"))
     }
@@ -183,8 +188,8 @@ async fn store(cx: &mut Cx, name: &str, value: Vec<u8>) -> Result<(), Failure> {
     })?;
     remembered(cx).await;
     let how = match is_encrypted {
- true => "",
- false => " unencrypted; encryption needs a TPM or the setting disk-key",
+        true => "",
+        false => " unencrypted; encryption needs a TPM or the setting disk-key",
     };
     cx.say(format_args!("stored secret {name}{how}"));
     Ok(())

@@ -196,7 +196,7 @@ impl Settings {
         if most < least {
             return Err(format!(
                 "the program needs {} KiB of memory from the start; give it more with --memory",
-                least >> 10
+                least.div_ceil(1 << 10)
             ));
         }
         if most > free {

@@ -60,9 +60,14 @@ impl Containers {
                 .secrets
                 .key
                 .key()
-.unwrap_or_default()
+                .unwrap_or_default()
                 .filter(|_| !first.settings.is_scheduled);
-            self.loader = Some(Loader::new(digest, around, key));
+            self.loader = Some(Loader::new(
+                digest,
+                around,
+                key,
+                self.load_budget_bytes(around),
+            ));
         }
         let result = self
             .loader
@@ -131,7 +136,8 @@ impl Containers {
         let free = self.free_bytes(program.is_compiled()) + self.all[index].reserved_bytes;
         let container = &mut self.all[index];
         let settings = &container.settings;
-        container.reserved_bytes = settings.fit(program.memory_bytes(), free)?;
+        let least = program.footprint().limit_min(program.memory_bytes());
+        container.reserved_bytes = settings.fit(least, free)?;
         self.restraint.admit(container, around)?;
         let in_heap = if program.is_compiled() {
             0
@@ -349,8 +355,8 @@ fn instance(
     });
     secrets.hand_over(&settings.secrets, &mut world)?;
     let instance = match settings.is_handler {
-        true => program.serve(world, container.reserved_bytes),
-        false => program.start(world, container.reserved_bytes),
+        true => program.serve(world, container.memory_bytes_max()),
+        false => program.start(world, container.memory_bytes_max()),
     };
     instance.map(Box::new)
 }

@@ -1,0 +1,248 @@
+//! Bounds the heap that the interpreter can take for a module.
+//!
+//! wasmi cannot handle a failed allocation, and a job that panics is not unwound. So a module is first validated here, one
+//! instruction at a time, and refused as soon as its worst case exceeds the budget. That bounds the work, too.
+//!
+//! The costs describe wasmi 2. `crates/sim/tests/workloads/footprint.rs` compares them with its real allocations.
+
+use alloc::format;
+use alloc::string::{String, ToString};
+use wasmparser::{
+    BinaryReader, BinaryReaderError, DataKind, FuncType, FuncValidator, FunctionBody, Operator,
+    Parser, Payload, ValidPayload, Validator, ValidatorResources, WasmFeatures,
+};
+
+/// What `interpreted::config` enables.
+const FEATURES: WasmFeatures = WasmFeatures::WASM2
+    .difference(WasmFeatures::SIMD)
+    .union(WasmFeatures::TAIL_CALL)
+    .union(WasmFeatures::EXTENDED_CONST);
+
+/// A vector that doubles holds its old and its new buffer for a moment.
+const GROWTH: usize = 3;
+/// An empty engine, and the linker.
+const ENGINE_BYTES: usize = 64 << 10;
+/// Of an open block, an operand and a local, in the validator and the translator together.
+const FRAME_BYTES: usize = 160;
+const OPERAND_BYTES: usize = 48;
+const LOCAL_BYTES: usize = 24;
+/// Of a label, or of a branch to it.
+const LABEL_BYTES: usize = 32;
+/// Of the instruction that copies one value.
+const COPY_BYTES: usize = 24;
+/// For each byte of a constant expression.
+const EXPRESSION_BYTES: usize = 96;
+
+/// Not charged, so that an ordinary program has its whole limit as linear memory.
+const FREE: Footprint = Footprint {
+    module_bytes: 1 << 20,
+    scratch_bytes: 512 << 10,
+};
+/// Containers share a module, and a large program uses about a fifth of its worst case, because functions are translated
+/// at their first call. So only what exceeds this multiple of the limit is charged.
+const MODULE_OVER_LIMIT: usize = 2;
+
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Footprint {
+    /// Declarations, data, and the translation of all functions.
+    module_bytes: usize,
+    /// Working memory to validate and translate the most demanding function.
+    scratch_bytes: usize,
+}
+
+impl Footprint {
+    /// Fails if the module is invalid, or could take more than `budget_bytes`.
+    pub fn of(module: &[u8], budget_bytes: usize) -> Result<Self, String> {
+        let mut scan = Scan {
+            budget_bytes,
+            ..Scan::default()
+        };
+        scan.module(module).map_err(|refusal| refusal.0)?;
+        Ok(scan.footprint())
+    }
+
+    pub const fn total_bytes(self) -> usize {
+        self.module_bytes + self.scratch_bytes
+    }
+
+    /// The part of a container's limit that is not available as linear memory.
+    pub const fn charged_bytes(self, limit: usize) -> usize {
+        let module = self.module_bytes.saturating_sub(FREE.module_bytes);
+        module.saturating_sub(limit.saturating_mul(MODULE_OVER_LIMIT))
+            + self.scratch_bytes.saturating_sub(FREE.scratch_bytes)
+    }
+
+    /// The smallest limit that leaves `memory_bytes` of linear memory.
+    pub fn limit_min(self, memory_bytes: usize) -> usize {
+        let with_module = memory_bytes.saturating_add(self.charged_bytes(0));
+        let with_scratch = memory_bytes.saturating_add(self.charged_bytes(usize::MAX));
+        with_scratch.max(with_module.div_ceil(1 + MODULE_OVER_LIMIT))
+    }
+}
+
+struct Refusal(String);
+
+impl From<BinaryReaderError> for Refusal {
+    fn from(error: BinaryReaderError) -> Self {
+        Self(error.to_string())
+    }
+}
+
+#[derive(Default)]
+struct Scan {
+    budget_bytes: usize,
+    module_bytes: usize,
+    /// The peak of each buffer. wasmi reuses them for all functions and never shrinks them.
+    buffer_bytes: [usize; 6],
+}
+
+impl Scan {
+    fn footprint(&self) -> Footprint {
+        Footprint {
+            module_bytes: self.module_bytes,
+            scratch_bytes: ENGINE_BYTES + GROWTH * self.buffer_bytes.iter().sum::<usize>(),
+        }
+    }
+
+    fn charge(&mut self, bytes: usize) -> Result<(), Refusal> {
+        self.module_bytes += bytes;
+        if self.footprint().total_bytes() > self.budget_bytes {
+            return Err(Refusal(format!(
+                "not enough memory: loading the program may take more than the {} KiB that are available; see mem",
+                self.budget_bytes >> 10
+            )));
+        }
+        Ok(())
+    }
+
+    fn module(&mut self, module: &[u8]) -> Result<(), Refusal> {
+        let (mut parser, mut validator) = (Parser::new(0), Validator::new_with_features(FEATURES));
+        parser.set_features(FEATURES);
+        for payload in parser.parse_all(module) {
+            let payload = payload?;
+            self.charge(section_bytes(module, &payload)?)?;
+            if let ValidPayload::Func(function, body) = validator.payload(&payload)? {
+                self.function(function.into_validator(Default::default()), &body)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn function(
+        &mut self,
+        mut validator: FuncValidator<ValidatorResources>,
+        body: &FunctionBody<'_>,
+    ) -> Result<(), Refusal> {
+        let mut reader = body.get_binary_reader();
+        validator.read_locals(&mut reader)?;
+        let locals = validator.len_locals() as usize;
+        self.charge(body.range().len() + locals)?;
+        let (mut code_bytes, mut labels, mut else_operands) = (0, 0, 0);
+        while !reader.eof() && validator.control_stack_height() > 0 {
+            let (offset, operator) = (reader.original_position(), reader.read_operator()?);
+            // Without an arity the instruction is invalid, and `op` reports why.
+            let arity = operator.operator_arity(&validator.visitor(offset));
+            let (inputs, outputs) = arity.map_or((0, 0), |it| (it.0 as usize, it.1 as usize));
+            let (bytes, new_labels) = instruction_cost(&operator, inputs, outputs);
+            code_bytes += bytes;
+            labels += new_labels;
+            if matches!(operator, Operator::If { .. }) {
+                else_operands += outputs;
+            }
+            let buffers = [
+                code_bytes,
+                labels * LABEL_BYTES,
+                locals * LOCAL_BYTES,
+                else_operands * OPERAND_BYTES,
+                (validator.operand_stack_height() as usize + outputs) * OPERAND_BYTES,
+                validator.control_stack_height() as usize * FRAME_BYTES,
+            ];
+            for (peak, bytes) in self.buffer_bytes.iter_mut().zip(buffers) {
+                *peak = bytes.max(*peak);
+            }
+            self.charge(bytes)?;
+            validator.op(offset, &operator)?;
+        }
+        Ok(validator.finish(body.range().end)?)
+    }
+}
+
+/// Returns the bytes of translated code, and the number of labels and branches.
+fn instruction_cost(operator: &Operator<'_>, inputs: usize, outputs: usize) -> (usize, usize) {
+    use Operator::*;
+    let copies = COPY_BYTES * inputs.max(outputs);
+    match operator {
+        Nop | Drop => (0, 0),
+        LocalGet { .. } | LocalSet { .. } | I32Const { .. } => (16, 0),
+        I64Const { .. } => (COPY_BYTES, 0),
+        Block { .. } => (copies, 1),
+        Loop { .. } | End | Br { .. } | Return => (16 + copies, 1),
+        If { .. } | BrIf { .. } => (24 + copies, 3),
+        Else => (40 + copies, 1),
+        BrTable { targets } => {
+            let count = targets.len() as usize + 1;
+            (32 + copies + count * (8 + inputs), 2 * count)
+        }
+        Call { .. } | CallIndirect { .. } | ReturnCall { .. } | ReturnCallIndirect { .. } => {
+            (32 + inputs + COPY_BYTES * outputs, 0)
+        }
+        // One instruction, and a copy of its result to the stack. Operands have paid for a copy that it saves them.
+        _ if inputs == 0 => (32, 0),
+        _ if inputs == 1 => (24, 0),
+        _ => (16, 0),
+    }
+}
+
+/// What the declarations of a section take in the module and in an instance.
+fn section_bytes(module: &[u8], payload: &Payload<'_>) -> Result<usize, Refusal> {
+    let size = payload.as_section().map_or(0, |(_, range)| range.len());
+    let (count, item_bytes, content_bytes) = match payload {
+        Payload::TypeSection(types) => {
+            check_types(BinaryReader::new(
+                &module[types.range()],
+                types.range().start,
+            ))?;
+            (types.count(), 768, 32 * size)
+        }
+        Payload::ImportSection(imports) => (imports.count(), 768, 8 * size),
+        Payload::ExportSection(exports) => (exports.count(), 512, 8 * size),
+        Payload::FunctionSection(functions) => (functions.count(), 320, 0),
+        Payload::TableSection(tables) => (tables.count(), 256, 0),
+        Payload::GlobalSection(globals) => (globals.count(), 0, EXPRESSION_BYTES * size),
+        Payload::ElementSection(elements) => (elements.count(), 128, EXPRESSION_BYTES * size),
+        Payload::DataSection(segments) => {
+            let mut bytes = 0;
+            for segment in segments.clone() {
+                let segment = segment?;
+                bytes += GROWTH * segment.data.len();
+                bytes += match segment.kind {
+                    DataKind::Passive => 32,
+                    // A single instruction and its `end` are stored inline.
+                    DataKind::Active { offset_expr, .. } => {
+                        EXPRESSION_BYTES
+                            * offset_expr
+                                .get_operators_reader()
+                                .into_iter()
+                                .skip(2)
+                                .count()
+                    }
+                };
+            }
+            (segments.count(), 112, bytes)
+        }
+        _ => (0, 0, 0),
+    };
+    Ok(count as usize * item_bytes + content_bytes)
+}
+
+/// wasmparser allocates for the declared size of a recursion group before it finds that those are disabled.
+fn check_types(mut reader: BinaryReader<'_>) -> Result<(), Refusal> {
+    const FUNCTION: u8 = 0x60;
+    for _ in 0..reader.read_var_u32()? {
+        if reader.read_u8()? != FUNCTION {
+            return Err(Refusal("only function types are supported".into()));
+        }
+        reader.read::<FuncType>()?;
+    }
+    Ok(())
+}
