@@ -23,6 +23,7 @@ use crate::base::token::Secret;
 use crate::base::tpm::TpmPort;
 use crate::base::verdict::Verdict;
 use crate::drivers::handlers::DeviceHandlers;
+use crate::drivers::tpm::client::TpmError;
 use crate::limits::POLICY_NAME_MAX;
 use crate::subsystem::{Around, Entry, Failure, FullName, Permit, Reply, Subsystem, Wanted};
 use alloc::boxed::Box;
@@ -52,7 +53,15 @@ pub fn ask_tpm(
 
 fn new(around: &mut Around) -> Box<dyn Subsystem> {
     let setup = setup(around);
-    Security::new(setup)
+    let mut security = Security::new(setup);
+    // The firmware describes a TPM that the driver could not open.
+    let boot = around.boot();
+    if boot.config.is_tpm_used && boot.missing.iter().any(|(device, _)| *device == "tpm") {
+        security
+            .measured
+            .on_tpm_lost(around.now(), &TpmError::Absent);
+    }
+    security
 }
 
 /// What the machine was booted from and what of it is secret.
@@ -68,6 +77,7 @@ fn setup(around: &mut Around) -> Setup {
             // Without a token, nobody can change anything by HTTP.
             is_open_without: false,
         },
+        heap_bytes: around.memory().heap_bytes as usize,
         path: around.boot().path,
         inputs: around.machine.boot_inputs().clone(),
         seed,
@@ -122,7 +132,7 @@ impl Security {
             return;
         }
         let is_software = matches!(self.measured.root(), Root::Software(_));
-        let is_news = !self.told.is_settled || (is_software && !self.told.is_lost);
+        let is_news = !self.told.is_settled || is_software != self.told.is_lost;
         if is_news {
             self.told.is_settled = true;
             self.told.is_lost = is_software;
@@ -162,7 +172,7 @@ impl Security {
             Err(error) => {
                 let error = match error {
                     MeasureError::LogFull => AnchorError::LogFull,
-                    MeasureError::TooMany => AnchorError::Refused,
+                    MeasureError::NoMemory | MeasureError::TooMany => AnchorError::Refused,
                 };
                 self.audit.on_anchored(now, anchor, Err(error));
             }
@@ -212,7 +222,11 @@ impl Subsystem for Security {
         if let Some(pause) = around.pauses.take(now, &mut self.pause_cursor) {
             self.measured.on_pause(pause, around.machine.tpm());
         }
+        let was_lost = self.measured.is_lost();
         Security::step(self, now, around.machine.tpm(), &around.handlers);
+        if was_lost && !self.measured.is_lost() {
+            around.note(Level::Info, "tpm", format_args!("the TPM has recovered"));
+        }
         self.measure_code(around);
         if let Some(reason) = self.measured.take_news() {
             around.note(Level::Error, "tpm", format_args!("{reason}"));
@@ -248,6 +262,11 @@ impl Subsystem for Security {
                 "boot_is_attested",
                 "Can a TPM prove what was booted?",
                 Value::from(is_attested),
+            ),
+            (
+                "tpm_has_failed",
+                "Does the machine have a TPM that does not work?",
+                Value::from(self.measured.is_lost()),
             ),
         ];
         hand_out(&[], visit, &measured);

@@ -2,10 +2,11 @@
 //!
 //! The boot has six phases; with a TPM, commands are accepted only after the last. Every
 //! measurement takes the same path: the TPM extends the PCR, then the event is logged. So
-//! log and PCRs always agree. Without a TPM, or once it has failed, the PCRs are emulated
-//! by replaying the log, which every report calls `software (not attested)`.
+//! log and PCRs always agree. Without a TPM, or while it is failing, the PCRs are emulated
+//! by replaying the log, which every report calls `software (not attested)`. When
+//! the TPM answers again, it is extended with the events that it has missed.
 //!
-//! Limits: `EVENT_LOG_EVENTS_MAX`; `TPM_JOBS_MAX` pending measurements.
+//! Limits: `EVENT_LOG_BYTES_MAX`; `TPM_JOBS_MAX` pending measurements.
 //! Invariants: nothing is extended without room for it in the log; events are logged in the
 //! order of their measurement.
 
@@ -54,6 +55,19 @@ enum Stage {
     Settled,
 }
 
+/// The steps from a transient failure back to `Root::Tpm`.
+#[derive(Clone, Copy)]
+enum Recovery {
+    RetryAt(Instant),
+    /// An extend that timed out may still have taken effect; only the PCRs can tell.
+    Reading(JobId),
+    /// With the index of the event in the log.
+    Extending(JobId, usize),
+}
+
+const RETRY_DELAY_MIN: Duration = Duration::from_secs(1);
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(30);
+
 /// The state of a machine whose TPM does not cover the whole boot.
 pub const NOT_MEASURED: &str = "not attested: a measurement is missing";
 const MORE_THAN_LOGGED: &str =
@@ -89,6 +103,9 @@ pub struct MeasuredBoot {
     /// Why the machine is not attested in spite of its TPM.
     doubt: Option<&'static str>,
     is_lost: bool,
+    recovery: Option<Recovery>,
+    /// Never reset, so that a TPM that keeps failing does not flood the log.
+    retry_delay: Duration,
     /// Version and digest of the policy in force.
     in_force: Option<(u64, Digest)>,
     /// The policy that was measured last.
@@ -105,12 +122,16 @@ pub struct MeasuredBoot {
 }
 
 impl MeasuredBoot {
-    /// Allocates everything up front.
     #[inline(never)]
-    pub fn new(inputs: BootInputs, path: &'static str, seed: Digest) -> Box<Self> {
+    pub fn new(
+        inputs: BootInputs,
+        path: &'static str,
+        seed: Digest,
+        heap_bytes: usize,
+    ) -> Box<Self> {
         Box::new(Self {
             client: Box::new(Client::new(seed)),
-            log: EventLog::new(),
+            log: EventLog::new(heap_bytes),
             root: Root::Sought,
             phases: Phases::default(),
             stage: Stage::Starting,
@@ -126,6 +147,8 @@ impl MeasuredBoot {
             firmware_problem: None,
             doubt: None,
             is_lost: false,
+            recovery: None,
+            retry_delay: RETRY_DELAY_MIN,
             in_force: None,
             policy: None,
             unmeasured: None,
@@ -157,7 +180,10 @@ impl MeasuredBoot {
             Stage::Hashing => {}
             Stage::Measuring if self.waiting.is_empty() => self.become_settled(now),
             Stage::Measuring => {}
-            Stage::Settled => self.maybe_measure_policy(now),
+            Stage::Settled => {
+                self.maybe_retry(now);
+                self.maybe_measure_policy(now);
+            }
         }
     }
 
@@ -172,7 +198,12 @@ impl MeasuredBoot {
     pub fn next_deadline(&self, now: Instant) -> Option<Instant> {
         match self.stage {
             Stage::Measuring if self.waiting.is_empty() => Some(now),
-            Stage::Settled => self.client.next_deadline(now),
+            Stage::Settled => self
+                .client
+                .next_deadline(now)
+                .into_iter()
+                .chain(self.retry_at())
+                .min(),
             // Without a TPM there is nothing to give up, and a deadline in the past would starve the job that hashes.
             _ => self
                 .client
@@ -225,7 +256,7 @@ impl MeasuredBoot {
         let firmware_log = core::mem::take(&mut self.inputs.firmware_log);
         let mut is_adopted = false;
         // Without the TPM's PCRs the firmware's log cannot be verified, so it is not used.
-        if is_tpm && !firmware_log.is_empty() {
+        if (is_tpm || self.is_recovering()) && !firmware_log.is_empty() {
             match self.log.adopt(&firmware_log) {
                 Ok(_) => is_adopted = true,
                 Err(error) => self.firmware_problem = Some(error.reason()),
@@ -307,8 +338,11 @@ impl MeasuredBoot {
         match self.measure(now, Measurement::policy(version, &digest)) {
             Ok(_) => self.policy = self.in_force,
             // The log stays full, so there is no point in trying again.
-            Err(MeasureError::LogFull) => self.unmeasured = self.in_force,
-            Err(MeasureError::TooMany) => {}
+            Err(MeasureError::LogFull) => {
+                self.unmeasured = self.in_force;
+                self.doubt = Some(NOT_MEASURED);
+            }
+            Err(MeasureError::NoMemory | MeasureError::TooMany) => {}
         }
     }
 
@@ -318,17 +352,14 @@ impl MeasuredBoot {
         now: Instant,
         measurement: Measurement,
     ) -> Result<Sequence, MeasureError> {
-        let (waiting, bytes) = (self.waiting.len(), measurement.data().len());
-        if !self.log.has_room(bytes.max(DATA_BYTES_MAX), waiting) {
-            self.log.on_refused();
-            return Err(MeasureError::LogFull);
-        }
+        self.log
+            .reserve(measurement.pcr, DATA_BYTES_MAX, self.waiting.len() + 1)?;
         if self.waiting.space() == 0 {
             self.refused += 1;
             return Err(MeasureError::TooMany);
         }
         let job = match self.root {
-            Root::Tpm => Some(self.extend(&measurement)?),
+            Root::Tpm => Some(self.extend(measurement.pcr.into(), measurement.data())?),
             _ => None,
         };
         // There is room; it was checked above.
@@ -337,10 +368,8 @@ impl MeasuredBoot {
         Ok(self.logged + self.waiting.len() as u64)
     }
 
-    fn extend(&mut self, measurement: &Measurement) -> Result<JobId, MeasureError> {
-        let banks = self.client.banks();
-        let digests = BankDigests::of_data(banks, measurement.data());
-        let pcr = u32::from(measurement.pcr);
+    fn extend(&mut self, pcr: u32, data: &[u8]) -> Result<JobId, MeasureError> {
+        let digests = BankDigests::of_data(self.client.banks(), data);
         let job = self.client.request(Job::Extend { pcr, digests });
         job.map_err(|_| MeasureError::TooMany)
     }
@@ -350,10 +379,8 @@ impl MeasuredBoot {
         while matches!(self.waiting.front(), Some((None, _)))
             && let Some((_, measurement)) = self.waiting.pop()
         {
-            let kept = self
-                .log
+            self.log
                 .push(measurement.pcr, measurement.kind, measurement.data());
-            crate::invariant!(kept.is_ok(), "a measurement has lost its place in the log");
             self.logged += 1;
             if let Some(phase) = measurement.ends {
                 self.phases.end(phase, now);
@@ -362,6 +389,15 @@ impl MeasuredBoot {
     }
 
     fn on_done(&mut self, now: Instant, id: JobId, result: Result<Answer, TpmError>) {
+        if matches!(self.recovery, Some(Recovery::Reading(job) | Recovery::Extending(job, _)) if job == id)
+        {
+            return self.on_recovery_step(now, result);
+        }
+        if let Err(error) = &result
+            && error.is_transient()
+        {
+            self.on_tpm_lost(now, error);
+        }
         let extending = self.waiting.front().and_then(|(job, _)| *job);
         let id = Some(id);
         if extending == id {
@@ -393,18 +429,79 @@ impl MeasuredBoot {
         self.log_what_is_done(now);
     }
 
-    /// The TPM has failed: the PCRs are emulated from now on.
-    fn on_tpm_lost(&mut self, now: Instant, error: &TpmError) {
+    /// The TPM has failed: the PCRs are emulated until it recovers.
+    pub fn on_tpm_lost(&mut self, now: Instant, error: &TpmError) {
+        if matches!(self.root, Root::Software(_)) {
+            return;
+        }
+        self.recovery = error.is_transient().then(|| self.back_off(now));
         let reason = Text::format(format_args!("the TPM failed: {error}"));
         match self.root {
             Root::Sought => self.begin(now, Root::Software(reason.clone())),
-            Root::Tpm => self.root = Root::Software(reason.clone()),
-            Root::Software(_) => return,
+            _ => self.root = Root::Software(reason.clone()),
         }
         self.is_lost = true;
         self.news = Some(reason);
-        self.waiting.iter_mut().for_each(|(job, _)| *job = None);
+        // Later extends must not overtake a failed one: the TPM has to hold a prefix of the log.
+        for job in self.waiting.iter_mut().filter_map(|(job, _)| job.take()) {
+            self.client.cancel(job);
+        }
         self.log_what_is_done(now);
+    }
+
+    fn back_off(&mut self, now: Instant) -> Recovery {
+        let delay = self.retry_delay;
+        self.retry_delay = delay.plus(delay).min(RETRY_DELAY_MAX);
+        Recovery::RetryAt(now + delay)
+    }
+
+    const fn retry_at(&self) -> Option<Instant> {
+        match self.recovery {
+            Some(Recovery::RetryAt(at)) => Some(at),
+            _ => None,
+        }
+    }
+
+    fn maybe_retry(&mut self, now: Instant) {
+        if self.retry_at().is_some_and(|at| at <= now) {
+            self.client.restart(now);
+            let job = self.client.request(Job::ReadPcrs);
+            self.recovery = Some(job.map_or_else(|_| self.back_off(now), Recovery::Reading));
+        }
+    }
+
+    /// Extends the next event that the TPM lacks, or completes the recovery.
+    fn on_recovery_step(&mut self, now: Instant, result: Result<Answer, TpmError>) {
+        let extended = match (result, self.recovery) {
+            (Err(error), _) => {
+                self.recovery = error.is_transient().then(|| self.back_off(now));
+                return;
+            }
+            (Ok(Answer::Pcrs(pcrs)), _) => self.log.matching_prefix(&pcrs.values),
+            (Ok(_), Some(Recovery::Extending(_, index))) => Some(index + 1),
+            (Ok(_), _) => None,
+        };
+        let missing = extended.and_then(|index| {
+            let event = self.log.events().nth(index)?;
+            Some((index, event.pcr, event.data.to_vec()))
+        });
+        if let Some((index, pcr, data)) = missing {
+            self.recovery = Some(match self.extend(pcr, &data) {
+                Ok(job) => Recovery::Extending(job, index),
+                Err(_) => self.back_off(now),
+            });
+            return;
+        }
+        if extended.is_none() {
+            self.doubt = Some(MORE_THAN_LOGGED);
+        }
+        (self.root, self.recovery, self.is_lost) = (Root::Tpm, None, false);
+        self.look_at_kept();
+    }
+
+    /// Whether the TPM has failed and is being retried.
+    pub const fn is_recovering(&self) -> bool {
+        self.recovery.is_some()
     }
 
     /// Can commands be accepted? With a TPM only after everything is measured; otherwise the
@@ -420,8 +517,7 @@ impl MeasuredBoot {
 
     /// Does the TPM cover the whole boot?
     pub fn is_attested(&self) -> bool {
-        let is_whole = self.doubt.is_none() && self.log.refused() == 0;
-        self.is_settled() && self.root == Root::Tpm && is_whole
+        self.is_settled() && self.root == Root::Tpm && self.doubt.is_none()
     }
 
     /// Why not, if there is a TPM.
