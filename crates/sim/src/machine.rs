@@ -11,8 +11,9 @@ use rayos_kernel::base::boot_inputs::{BootInputs, Measured};
 use rayos_kernel::base::buffer::Buffer;
 use rayos_kernel::base::config::Config;
 use rayos_kernel::base::console::Console;
+use rayos_kernel::base::csprng::Seed;
 use rayos_kernel::base::disk::Disk;
-use rayos_kernel::base::entropy::EntropySources;
+use rayos_kernel::base::entropy::SeedSource;
 use rayos_kernel::base::fixed::{Full, Text, Vec as FixedVec};
 use rayos_kernel::base::job::{EndedJob, Job};
 use rayos_kernel::base::log::Log;
@@ -42,6 +43,8 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 #[derive(Clone)]
 pub struct Settings {
     pub seed: u64,
+    /// The only source that the machine can read.
+    pub entropy: Option<SeedSource>,
     pub cores: usize,
     pub memory_bytes: u64,
     pub command_line: String,
@@ -61,6 +64,7 @@ impl Default for Settings {
     fn default() -> Self {
         Self {
             seed: 1,
+            entropy: Some(SeedSource::Rdrand),
             cores: 2,
             memory_bytes: 128 << 20,
             command_line: "shell=framed".to_string(),
@@ -233,17 +237,12 @@ impl Machine for SimMachine {
         Box::new(move || Instant::from_nanos(now.load(Relaxed)))
     }
 
-    fn entropy(&mut self, bytes: &mut [u8]) -> bool {
-        self.prng.fill(bytes);
-        true
-    }
-
-    fn entropy_sources(&mut self) -> EntropySources {
-        EntropySources {
-            has_processor: true,
-            has_device: false,
-            has_tpm: false,
-        }
+    fn entropy(&mut self, source: SeedSource) -> Option<Seed> {
+        (source == self.settings.entropy?).then(|| {
+            let mut seed = Seed::default();
+            self.prng.fill(&mut seed);
+            seed
+        })
     }
 
     fn console(&mut self, index: usize) -> Option<&mut dyn Console> {

@@ -74,23 +74,39 @@ fn sectors_are_the_same_on_both_sides_and_a_flush_outlives_a_killed_machine() {
     assert_eq!(sector_of(&path, 101).unwrap(), noise[512..1024]);
 }
 
+fn entropy_sources(guest: &mut Guest) -> anyhow::Result<String> {
+    let report = guest.ask("status")?;
+    let sources = report.fields("system")?["entropy"].as_str();
+    Ok(sources.context("no entropy sources")?.to_string())
+}
+
 #[test]
-fn random_bytes_come_from_a_device_where_there_is_one() {
-    let entropy = |guest: &mut Guest| -> anyhow::Result<String> {
-        let report = guest.ask("status")?;
-        let value = report.fields("system")?.get("entropy");
-        Ok(value
-            .and_then(|value| value.as_str())
-            .unwrap_or_default()
-            .to_string())
-    };
-    let mut guest = Guest::boot_plain(&shape()).unwrap();
-    assert!(!entropy(&mut guest).unwrap().contains("device"));
-    drop(guest);
+fn random_bytes_come_from_a_device_where_there_is_one() -> anyhow::Result<()> {
     let device = Device::new("entropy0", Role::Entropy);
-    let mut guest = Guest::boot_plain(&shape().virtio(device)).unwrap();
-    assert!(entropy(&mut guest).unwrap().contains("device"));
-    guest.is_well().unwrap();
+    let mut guest = Guest::boot_plain(&shape().virtio(device))?;
+    poll::until("a seed from the device", SEEN_WITHIN, || {
+        Ok(entropy_sources(&mut guest)?
+            .contains("virtio-rng")
+            .then_some(()))
+    })?;
+    guest.is_well()
+}
+
+#[test]
+fn keys_are_random_without_rdrand_and_without_an_entropy_device() -> anyhow::Result<()> {
+    let host_key = || {
+        let shape = shape()
+            .processor("qemu64")
+            .setting("ssh-key=SHA256:nSvhA8Wslkx/qD/7+tayhERc+UmQ0YsBqnKgNSxsdNg");
+        let mut guest = Guest::boot_plain(&shape)?;
+        assert_eq!(entropy_sources(&mut guest)?, "jitter");
+        poll::until("an SSH host key", SEEN_WITHIN, || {
+            let report = guest.ask("ssh status")?;
+            Ok(report.fields("server")?.get("host_key").cloned())
+        })
+    };
+    assert_ne!(host_key()?, host_key()?);
+    Ok(())
 }
 
 #[test]

@@ -2,8 +2,11 @@
 
 use super::vector_registers;
 use super::view::FeatureView;
+use crate::base::csprng::Seed;
 use crate::base::fixed::{Text, Vec};
 use raw_cpuid::CpuId;
+use spin::Once;
+use x86_64::instructions::random::RdRand;
 use x86_64::registers::control::{Cr0, Cr0Flags, Cr4, Cr4Flags};
 use x86_64::registers::model_specific::{Efer, EferFlags};
 
@@ -133,19 +136,36 @@ pub fn features() -> Vec<FeatureView, 16> {
     features
 }
 
-/// Random bytes from RDRAND; false if it is not available or fails.
-pub fn random(bytes: &mut [u8]) -> bool {
-    let Some(source) = x86_64::instructions::random::RdRand::new() else {
-        return false;
-    };
-    for chunk in bytes.chunks_mut(8) {
-        // Intel recommends ten attempts; after that the source is considered broken.
-        let Some(word) = (0..10).find_map(|_| source.get_u64()) else {
-            return false;
-        };
-        chunk.copy_from_slice(&word.to_le_bytes()[..chunk.len()]);
+/// `None` if the processor lacks RDRAND, or if it fails.
+pub fn rdrand() -> Option<Seed> {
+    // CPUID is slow in a virtual machine.
+    static SOURCE: Once<Option<RdRand>> = Once::new();
+    let source = (*SOURCE.call_once(RdRand::new))?;
+    read_seed(|| source.get_u64())
+}
+
+/// `None` if the processor lacks RDSEED, or if it is exhausted for the moment.
+pub fn rdseed() -> Option<Seed> {
+    static IS_OFFERED: Once<bool> = Once::new();
+    let features = || CpuId::new().get_extended_feature_info();
+    if !*IS_OFFERED.call_once(|| features().is_some_and(|info| info.has_rdseed())) {
+        return None;
     }
-    true
+    read_seed(|| {
+        let mut word = 0;
+        // SAFETY: CPUID says that the processor has the instruction.
+        let status = unsafe { core::arch::x86_64::_rdseed64_step(&mut word) };
+        (status == 1).then_some(word)
+    })
+}
+
+fn read_seed(read_word: impl Fn() -> Option<u64>) -> Option<Seed> {
+    let mut seed = Seed::default();
+    for word in seed.as_chunks_mut::<8>().0 {
+        // Intel recommends ten attempts.
+        *word = (0..10).find_map(|_| read_word())?.to_le_bytes();
+    }
+    Some(seed)
 }
 
 /// Stops this core for good.

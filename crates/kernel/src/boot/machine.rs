@@ -8,12 +8,13 @@ use crate::arch::{apic, clock, core_local, cpu, interrupts};
 use crate::base::boot_inputs::{BootInputs, Measured};
 use crate::base::buffer::Buffer;
 use crate::base::console::Console;
+use crate::base::csprng::Seed;
 use crate::base::disk::Disk;
 use crate::base::display::Display;
-use crate::base::entropy::EntropySources;
-use crate::base::entropy_pool::EntropyPool;
+use crate::base::entropy::SeedSource;
 use crate::base::fixed::{Full, Vec};
 use crate::base::input::{InputClass, InputEvent};
+use crate::base::jitter;
 use crate::base::job::{EndedJob, Job, Poll};
 use crate::base::log::Log;
 use crate::base::machine::{
@@ -44,8 +45,6 @@ use crate::subsystem::Machine;
 use alloc::boxed::Box;
 use core::sync::atomic::Ordering::{Acquire, Relaxed};
 
-/// Random bytes that are asked of a device in one go.
-const ENTROPY_CHUNK: usize = 32;
 /// Cells of the virtual display that are painted in one tick, as for the screen.
 const CELLS_A_TICK: usize = 400;
 
@@ -57,8 +56,6 @@ pub struct Metal {
     screen: Option<ScreenHandle>,
     devices: Option<Devices>,
     tpm: Option<Box<dyn TpmPort + Send>>,
-    /// What the TPM has given of random bytes.
-    pool: EntropyPool,
 }
 
 impl Metal {
@@ -78,7 +75,6 @@ impl Metal {
             screen,
             devices: devices.map(|setup| Devices::new(setup, clock::now())),
             tpm,
-            pool: EntropyPool::new(),
         }
     }
 }
@@ -106,24 +102,6 @@ impl Metal {
         self
     }
 
-    /// Lays random bytes of a device over these; false when there is none that has so many.
-    fn lay_device_over(&mut self, bytes: &mut [u8]) -> bool {
-        let Some(devices) = &mut self.devices else {
-            return false;
-        };
-        for chunk in bytes.chunks_mut(ENTROPY_CHUNK) {
-            let mut other = [0; ENTROPY_CHUNK];
-            let other = &mut other[..chunk.len()];
-            if !devices.entropy(other) {
-                return false;
-            }
-            for (byte, other) in chunk.iter_mut().zip(other) {
-                *byte ^= *other;
-            }
-        }
-        true
-    }
-
     /// Brings to the virtual display what has changed; true when more waits.
     pub fn draw(&mut self) -> bool {
         let display = self.devices.as_mut().and_then(Devices::display);
@@ -136,28 +114,21 @@ impl Machine for Metal {
         clock::now()
     }
 
-    /// All sources are laid over one another, so that the best one decides.
     fn watch(&self) -> Clock {
         Box::new(clock::now)
     }
 
-    fn entropy(&mut self, bytes: &mut [u8]) -> bool {
-        let has_own = cpu::random(bytes);
-        let has_device = self.lay_device_over(bytes);
-        let has_pool = self.pool.lay_over(bytes);
-        has_own || has_device || has_pool
-    }
-
-    fn entropy_sources(&mut self) -> EntropySources {
-        EntropySources {
-            has_processor: cpu::random(&mut [0; 8]),
-            has_device: self.devices.as_mut().is_some_and(Devices::has_entropy),
-            has_tpm: self.pool.is_filled(),
+    fn entropy(&mut self, source: SeedSource) -> Option<Seed> {
+        match source {
+            SeedSource::Rdseed => cpu::rdseed(),
+            SeedSource::Rdrand => cpu::rdrand(),
+            SeedSource::Virtio => {
+                let mut seed = Seed::default();
+                self.devices.as_mut()?.entropy(&mut seed).then_some(seed)
+            }
+            SeedSource::Jitter => jitter::collect(clock::ticks),
+            SeedSource::Tpm | SeedSource::Disk => None,
         }
-    }
-
-    fn add_entropy(&mut self, bytes: &[u8; 32]) {
-        self.pool.add(bytes);
     }
 
     fn disk(&mut self, index: usize) -> Option<&mut dyn Disk> {

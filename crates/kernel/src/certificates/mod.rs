@@ -47,7 +47,6 @@ const RENEW_AFTER_SECS: u64 = 86_400;
 const CHECK_PERIOD: Duration = Duration::from_secs(1);
 /// About what it takes to derive the authority and to issue a certificate.
 const COST: Duration = Duration::from_millis(10);
-const NO_ENTROPY: &str = "TLS needs a source of random numbers";
 const NO_CLOCK: &str = "TLS needs the date; set the clock";
 
 type Loaded = Result<Arc<Bundle>, &'static str>;
@@ -130,11 +129,7 @@ impl Certificates {
     fn begin(&mut self, around: &mut Around) -> Result<Stage, &'static str> {
         self.waiting.append(&mut self.asking);
         let unix_secs = unix_secs(around).ok_or(NO_CLOCK)?;
-        let mut random = [[0; 32]; 2];
-        if !around.machine.entropy(random.as_flattened_mut()) {
-            return Err(NO_ENTROPY);
-        }
-        let [seed, secret] = random;
+        let (seed, secret) = (around.seed(), around.seed());
         let provider = self.provider.get_or_insert_with(|| Provider::new(seed));
         provider.set_time(unix_secs);
         let sources = Sources {

@@ -30,6 +30,9 @@ pub const ENTRY: Entry = Entry {
     ..Entry::of(|around| Box::new(Cluster::new(around)))
 };
 
+/// The transport starts before the entropy device, the TPM and the disk have contributed.
+const RESEED_INTERVAL: Duration = Duration::from_secs(10);
+
 /// Messages to and from other nodes.
 pub struct Cluster {
     /// The number of this machine in the settings.
@@ -49,6 +52,7 @@ struct Member {
     bulk: Bulk,
     /// Were datagrams left for the next tick?
     is_behind: bool,
+    reseed_at: Instant,
     pause_cursor: PauseCursor,
 }
 
@@ -219,7 +223,6 @@ impl Member {
             memory_bytes: around.memory().total_bytes,
             seed: around.seed(),
         };
-        let [a, b, c, d, e, f, g, h, ..] = sha256(&[b"rayos streams", &setup.seed]);
         let opened = around.get_mut::<Network>().open_datagrams(CLUSTER_PORT);
         let socket = opened.inspect_err(|error| {
             around.note(Level::Error, "cluster", format_args!("{error}"));
@@ -230,8 +233,9 @@ impl Member {
             authority_secret: sha256(&[b"rayos tls authority", &key]),
             echoes: Echoes::default(),
             traces: Traces::default(),
-            bulk: Bulk::new(u64::from_le_bytes([a, b, c, d, e, f, g, h])),
+            bulk: Bulk::new(u64::from_le_bytes(around.seed())),
             is_behind: false,
+            reseed_at: around.now() + RESEED_INTERVAL,
             pause_cursor: PauseCursor::default(),
         })
     }
@@ -289,6 +293,10 @@ impl Subsystem for Cluster {
             return;
         };
         member.skip_pauses(now, around);
+        if now >= member.reseed_at {
+            member.reseed_at = now + RESEED_INTERVAL;
+            member.transport.reseed(&around.seed());
+        }
         let neighbourhood = around.get::<Network>().neighbourhood();
         let everybody = neighbourhood.and_then(|own| own.broadcast());
         member.transport.step(now, everybody.map(IpAddr::V4));

@@ -41,7 +41,6 @@ pub const ENTRY: Entry = Entry {
 fn setup(around: &mut Around) -> Setup {
     let memory_bytes = around.memory().total_bytes;
     let share = memory_bytes.saturating_sub(MEMORY_FOR_OTHERS) / MEMORY_OVER_BUFFERS;
-    // A machine without entropy has sequence numbers and tables that can be guessed, and no others.
     let secret = around.seed();
     let config = &around.boot().config;
     Setup {

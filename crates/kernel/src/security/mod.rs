@@ -48,6 +48,8 @@ pub struct Security {
     /// The state of the measured boot that has been recorded in the trail.
     told: turn::Told,
     secrets: SecretFacts,
+    /// Saved on the disk for the random number generator.
+    next_boot_seed: Option<Digest>,
     pause_cursor: PauseCursor,
 }
 
@@ -85,6 +87,7 @@ impl Security {
             anchoring: None,
             told: turn::Told::default(),
             secrets: setup.secrets,
+            next_boot_seed: None,
             pause_cursor: PauseCursor::default(),
         })
     }

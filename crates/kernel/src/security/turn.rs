@@ -10,6 +10,7 @@ use super::measured::{MeasureError, Measurement};
 use super::policy::{Effect, command_name};
 use super::{Security, Setup};
 use crate::base::boot_inputs::Measured;
+use crate::base::entropy::SeedSource;
 use crate::base::evidence::{Deed, Suspect, fingerprint};
 use crate::base::fixed::Text;
 use crate::base::job::Order;
@@ -24,13 +25,14 @@ use crate::base::tpm::TpmPort;
 use crate::base::verdict::Verdict;
 use crate::drivers::handlers::DeviceHandlers;
 use crate::limits::POLICY_NAME_MAX;
-use crate::subsystem::{Around, Entry, Failure, FullName, Permit, Reply, Subsystem, Wanted};
+use crate::subsystem::{Around, Entry, Failure, FullName, Permit, Reply, Saved, Subsystem, Wanted};
 use alloc::boxed::Box;
 
 /// What a simulated core takes to hash a byte.
 const HASH_NANOS: u64 = 5;
 /// Consoles whose lines are all remembered: those that a virtual machine's owner reaches.
 const AUDITED: [Option<Subject>; 2] = [Subject::console(2), Subject::console(3)];
+const SAVED_SEED: &str = "random seed";
 
 pub const ENTRY: Entry = Entry {
     commands: super::commands::ROWS,
@@ -57,7 +59,6 @@ fn new(around: &mut Around) -> Box<dyn Subsystem> {
 
 /// What the machine was booted from and what of it is secret.
 fn setup(around: &mut Around) -> Setup {
-    // A machine without entropy has nonces that can be guessed, and no others.
     let seed = around.seed();
     let config = &around.boot().config;
     let secrets = [config.token.as_ref(), config.tpm_owner.as_ref()];
@@ -218,8 +219,21 @@ impl Subsystem for Security {
             around.note(Level::Error, "tpm", format_args!("{reason}"));
         }
         if let Some(fresh) = self.measured.take_fresh() {
-            around.machine.add_entropy(&fresh);
+            around.rng.reseed(SeedSource::Tpm, &fresh);
         }
+    }
+
+    fn save(&self, saved: &mut Saved) {
+        saved.put(SAVED_SEED, self.next_boot_seed.iter());
+    }
+
+    /// The saved seed is replaced at once, so that the next boot gets another one even after a crash.
+    fn restore(&mut self, around: &mut Around, saved: &Saved) {
+        saved.restore(SAVED_SEED, around, |around, seed| {
+            around.rng.reseed(SeedSource::Disk, &seed);
+            Ok::<_, &str>(())
+        });
+        self.next_boot_seed = Some(around.seed());
     }
 
     fn next_deadline(&self, around: &Around) -> Option<Instant> {

@@ -11,6 +11,7 @@ use super::seen::Seen;
 use super::tick::TickView;
 use super::{Entry, Failure, LogArea, Login, Reply, Route, Saved, Subsystem, Task};
 use crate::arch::view::{CpuView, InterruptsView};
+use crate::base::entropy::{SeedSource, SystemRng};
 use crate::base::evidence::EvidenceQueue;
 use crate::base::log::{Level, Log};
 use crate::base::machine::{BootView, PowerAction};
@@ -34,9 +35,12 @@ use core::fmt;
 const POWER_PATIENCE: Duration = Duration::from_secs(1);
 /// For allocations that cannot be refused, and for what fragmentation makes useless.
 const HEAP_RESERVE_BYTES: u64 = 2 << 20;
+/// Attempts to seed the generator after the devices have started. Each measures jitter for some milliseconds.
+const SEED_ATTEMPTS: u32 = 100;
 
 pub struct Around {
     pub machine: Box<dyn Machine>,
+    pub rng: SystemRng,
     pub handlers: Box<DeviceHandlers>,
     pub tick: TickView,
     /// As far as it is known; `outbound` keeps it right.
@@ -73,8 +77,9 @@ struct Place {
 
 impl Around {
     /// Brings up the subsystems of a roster, each with those before it around.
-    pub fn new(machine: Box<dyn Machine>, roster: &'static [Entry]) -> Box<Self> {
+    pub fn new(mut machine: Box<dyn Machine>, roster: &'static [Entry]) -> Box<Self> {
         let mut around = Box::new(Self {
+            rng: wait_for_entropy(&mut *machine),
             machine,
             handlers: Box::new(DeviceHandlers::new()),
             tick: TickView::default(),
@@ -158,16 +163,21 @@ impl Around {
         filled(|view| self.machine.devices(view))
     }
 
-    /// Something that nobody can guess, as far as the machine has entropy.
+    /// Random bytes that are good for keys.
     pub fn seed<const BYTES: usize>(&mut self) -> [u8; BYTES] {
-        let mut seed = [0; BYTES];
-        self.machine.entropy(&mut seed);
-        seed
+        self.rng
+            .bytes(self.machine.now(), |source| self.machine.entropy(source))
     }
 
     /// Looks anew at what only `seen` shows.
     pub fn look(&mut self) {
         self.seen.look(&mut *self.machine);
+        // The device starts after the generator, and `status` should list it before the next key is made.
+        if !self.rng.sources().contains(&SeedSource::Virtio)
+            && let Some(seed) = self.machine.entropy(SeedSource::Virtio)
+        {
+            self.rng.reseed(SeedSource::Virtio, &seed);
+        }
     }
 
     /// Another subsystem.
@@ -408,6 +418,19 @@ impl Around {
         self.machine.power(action);
         true
     }
+}
+
+/// Only a machine with neither RDRAND nor timing jitter has to wait, for its entropy device.
+fn wait_for_entropy(machine: &mut dyn Machine) -> SystemRng {
+    let mut attempts = 0;
+    while attempts < SEED_ATTEMPTS {
+        if let Some(rng) = SystemRng::new(|source| machine.entropy(source)) {
+            return rng;
+        }
+        machine.poll_devices(machine.now());
+        attempts += u32::from(machine.are_devices_started());
+    }
+    panic!("no entropy source works; add a virtio-rng device or use a processor with RDRAND")
 }
 
 /// In a box from the start, and apart from its caller: views are large, and commands run

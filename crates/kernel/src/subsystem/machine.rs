@@ -4,9 +4,10 @@ use crate::arch::view::{CpuView, InterruptsView};
 use crate::base::boot_inputs::BootInputs;
 use crate::base::buffer::Buffer;
 use crate::base::console::Console;
+use crate::base::csprng::Seed;
 use crate::base::disk::{Disk, Disks};
 use crate::base::display::Display;
-use crate::base::entropy::EntropySources;
+use crate::base::entropy::SeedSource;
 use crate::base::fixed::Full;
 use crate::base::input::InputEvent;
 use crate::base::job::{EndedJob, Job, Poll};
@@ -38,10 +39,8 @@ pub trait Machine: Any {
     fn now(&self) -> Instant;
     /// The same clock, for who works on another core.
     fn watch(&self) -> Clock;
-    /// Bytes nobody can guess; false when the machine has no such source.
-    fn entropy(&mut self, bytes: &mut [u8]) -> bool;
-    /// Where these bytes come from.
-    fn entropy_sources(&mut self) -> EntropySources;
+    /// Raw input for the generator, if the source has some ready. Everything else uses `Around::seed`.
+    fn entropy(&mut self, source: SeedSource) -> Option<Seed>;
     /// Console `index`: 0 is the serial line, 1 the screen with its keyboard, 2 the
     /// virtual display, 3 the virtio console. One that is unplugged is not there.
     fn console(&mut self, index: usize) -> Option<&mut dyn Console>;
@@ -109,8 +108,6 @@ pub trait Machine: Any {
     fn reset_device(&mut self, _address: Address) -> Result<(), ResetError> {
         Err(ResetError::NoSuchDevice)
     }
-    /// Random bytes from elsewhere, to be laid over the machine's own.
-    fn add_entropy(&mut self, _bytes: &[u8; 32]) {}
     /// Has another core do something.
     fn start_job(&mut self, job: Job) -> Result<(), Full>;
     /// A job that is over, once.

@@ -5,7 +5,6 @@ use crate::base::config::ShellMode;
 use crate::base::console::ConsoleView;
 use crate::base::disk::{DiskFacts, DiskView};
 use crate::base::display::DisplayView;
-use crate::base::entropy::EntropySources;
 use crate::base::metric::Usage;
 use crate::limits::{CONSOLES_MAX, DISKS_MAX};
 use alloc::vec::Vec;
@@ -17,7 +16,6 @@ pub struct Seen {
     pub consoles: Vec<Option<ConsoleView>>,
     pub disks: Vec<SeenDisk>,
     pub display: Option<DisplayView>,
-    pub entropy: EntropySources,
     /// How consoles and requests are spoken to, by the index of their session.
     pub modes: Vec<ShellMode>,
     /// What sessions say of their tables.
@@ -44,7 +42,6 @@ impl Seen {
             }
         }
         self.display = machine.display().map(|display| display.view());
-        self.entropy = machine.entropy_sources();
     }
 
     pub fn disk(&self, index: usize) -> Option<&SeenDisk> {

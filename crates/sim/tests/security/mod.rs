@@ -1,5 +1,6 @@
 //! Access control, quotas and measured boot.
 
+mod entropy;
 mod gate;
 mod measured;
 mod tenants;

@@ -63,7 +63,6 @@ const COST: Duration = Duration::from_millis(1);
 const DISK_PATIENCE: Duration = Duration::from_secs(10);
 /// More than a session takes with its window full.
 const SESSION_BYTES: usize = 768 * 1024;
-const NO_ENTROPY: &str = "SSH needs a source of random numbers";
 
 counters! {
     /// What became of SSH clients.
@@ -197,10 +196,7 @@ impl Ssh {
     }
 
     fn open(&mut self, around: &mut Around) -> Result<State, &'static str> {
-        let mut random = Digest::default();
-        if !around.machine.entropy(&mut random) {
-            return Err(NO_ENTROPY);
-        }
+        let random = around.seed();
         let derived = cluster_seed(around).filter(|_| !self.is_restored);
         let host = HostKey::new(self.seed.get_or_insert(derived.unwrap_or(random)));
         around.is_unsaved = true;

@@ -341,6 +341,15 @@ fn grant(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, F
     })
 }
 
+/// The access keys that an earlier version created without entropy.
+pub fn zero_access_keys(around: &Around) -> impl Iterator<Item = &str> {
+    let zeros = encode(&Hex(&[0; 20]).to_string());
+    let keys = catalog_of(around)
+        .into_iter()
+        .flat_map(|it| catalog::under(it, "k/"));
+    keys.filter_map(move |(name, secret)| (secret == zeros).then_some(name))
+}
+
 async fn replan(node: Node) -> Outcome<String> {
     node.refresh().await?;
     node.plan(Duration::ZERO).await?;

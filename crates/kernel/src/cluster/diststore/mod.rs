@@ -26,6 +26,7 @@ mod turn;
 mod upkeep;
 mod volume;
 
+pub use commands::zero_access_keys;
 pub use turn::ENTRY;
 
 limits! {

@@ -30,7 +30,7 @@ pub type Certified = Result<Document, &'static str>;
 pub struct Running {
     pub party: Party,
     pub own: Member,
-    secret: Secret,
+    pub(super) secret: Secret,
     /// Who waits for own entries and for reads, by their numbers.
     pub writers: Vec<(u64, Reply<Certified>)>,
     pub readers: Vec<(u64, Reply<()>)>,

@@ -296,6 +296,21 @@ impl Subsystem for Notary {
         }
     }
 
+    fn visit_warnings(&self, visit: &mut dyn FnMut(&str, core::fmt::Arguments<'_>)) {
+        let secret = match &self.stage {
+            Stage::Founding(secret, _) => secret,
+            Stage::Running(running) => &running.secret,
+            _ => return,
+        };
+        // An earlier version created such keys when it had no entropy.
+        if secret.key.to_bytes() == [0; 32] {
+            let text = format_args!(
+                "the notary's key is all zeros; docs/entropy.md says how to replace it"
+            );
+            visit("bft members", text);
+        }
+    }
+
     fn is_at_rest(&self, _: &Around) -> bool {
         !matches!(self.stage, Stage::Founding(..) | Stage::Running(_))
     }

@@ -64,7 +64,7 @@ impl Transport {
         if node == self.setup.node || joined.any(|peer| peer.node == node) {
             return self.refuse(now, at, node, Refusal::NumberTaken);
         }
-        let (secret, prologue) = (self.random(), prologue(node, EVERYBODY));
+        let (secret, prologue) = (self.rng.bytes(), prologue(node, EVERYBODY));
         let key = self.join_token(token).key();
         let answer = noise::answer(&key, &prologue, &secret, &self.setup.key, question);
         let Some(answer) = answer else {

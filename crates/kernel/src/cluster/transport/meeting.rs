@@ -98,7 +98,7 @@ impl Transport {
             return;
         };
         let prologue = prologue(own, self.peers[index].node);
-        let (secret, identity) = (self.random(), self.identity.to_le_bytes());
+        let (secret, identity) = (self.rng.bytes(), self.identity.to_le_bytes());
         let key = &self.setup.key;
         let (initiator, message) = noise::Initiator::new(key, &prologue, secret, &identity);
         self.peers[index].greeting = Some(Greeting {
@@ -134,7 +134,7 @@ impl Transport {
             return;
         }
         self.took_long = true;
-        let (secret, own) = (self.random(), self.identity.to_le_bytes());
+        let (secret, own) = (self.rng.bytes(), self.identity.to_le_bytes());
         let prologue = prologue(node, self.setup.node);
         let answer = noise::answer(&self.setup.key, &prologue, &secret, &own, question);
         let Some(answer) = answer else {

@@ -36,7 +36,7 @@ pub use joiner::{Joiner, Outcome};
 pub use notice::Notice;
 pub use view::{PeerState, PeerView};
 
-use crate::base::entropy_pool::EntropyPool;
+use crate::base::csprng::{Csprng, Seed};
 use crate::base::fixed::{Queue, Table, Vec};
 use crate::base::metric::Usage;
 use crate::base::pause::Pause;
@@ -148,7 +148,7 @@ pub struct Transport {
     setup: Setup,
     /// A random number of this boot.
     identity: u64,
-    entropy: EntropyPool,
+    rng: Csprng,
     prng: Prng,
     now: Instant,
     peers: Table<Peer, CLUSTER_PEERS_MAX>,
@@ -204,9 +204,9 @@ counters! {
 
 impl Transport {
     /// Takes all the memory that it will ever use.
-    pub fn new(setup: Setup) -> Self {
-        let mut entropy = EntropyPool::new();
-        entropy.add(&setup.seed);
+    pub fn new(mut setup: Setup) -> Self {
+        let mut rng = Csprng::new(core::mem::take(&mut setup.seed));
+        let identity = u64::from_le_bytes(rng.bytes());
         let long = (setup.memory_bytes / MEMORY_OVER_LONG_MESSAGES) as usize;
         let long = long.clamp(2, CLUSTER_LONG_MESSAGES_MAX);
         let memory = || OwnMemory {
@@ -214,11 +214,11 @@ impl Transport {
             long: OwnFrames::new(long, CLUSTER_MESSAGE_BYTES_MAX),
         };
         let rate = CLUSTER_HANDSHAKES_PER_S as u64;
-        let mut transport = Self {
+        Self {
             setup,
-            identity: 0,
-            entropy,
-            prng: Prng::new(0),
+            identity,
+            rng,
+            prng: Prng::new(identity),
             now: Instant::ZERO,
             peers: Table::default(),
             turn: 0,
@@ -235,18 +235,12 @@ impl Transport {
             notices: Notices::default(),
             resume_at: None,
             counters: Counters::default(),
-        };
-        let [a, b, c, d, e, f, g, h, ..] = transport.random();
-        transport.identity = u64::from_le_bytes([a, b, c, d, e, f, g, h]);
-        transport.prng = Prng::new(transport.identity);
-        transport
+        }
     }
 
-    fn random(&mut self) -> Key {
-        let mut bytes = [0; 32];
-        let is_random = self.entropy.lay_over(&mut bytes);
-        crate::invariant!(is_random, "the pool was filled at the start");
-        bytes
+    /// Adds entropy for the keys of later sessions.
+    pub fn reseed(&mut self, seed: &Seed) {
+        self.rng.reseed(seed);
     }
 
     /// Takes a datagram from the network; whatever it is, it does no harm. Says whether it

@@ -43,14 +43,6 @@ impl Devices {
         })
     }
 
-    /// Is there an entropy device?
-    pub fn has_entropy(&mut self) -> bool {
-        (0..ENTROPY_SOURCES_MAX).any(|place| {
-            let driver = self.of_kind(entropy::KIND, place);
-            driver.is_some_and(|driver| driver.entropy().is_some())
-        })
-    }
-
     /// Passes key events to the display, if there is one, and all other events to `other`.
     pub fn route_input(&mut self, keymap: Keymap, other: &mut dyn FnMut(&InputEvent)) {
         if let Some(display) = self.display() {

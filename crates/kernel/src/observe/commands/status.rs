@@ -58,7 +58,7 @@ fn add_system(around: &Around, report: &mut Report) {
     let memory = around.memory();
     let (total, free) = (memory.total_bytes, memory.free_bytes);
     let threads = around.threads().threads.len();
-    let entropy = around.seen.entropy.name().unwrap_or("none");
+    let entropy = Vec::from_iter(around.rng.sources().iter().map(|source| source.name()));
     let measured = around.get::<Security>().measured.state_name();
     let address = address(around.get::<Network>().view());
     let disk = match around.get::<Storage>().home.layout() {
@@ -76,7 +76,7 @@ fn add_system(around: &Around, report: &mut Report) {
         .count("memory_total_bytes", total)
         .count("memory_free_bytes", free)
         .value("threads", threads)
-        .text("entropy", entropy)
+        .text("entropy", &entropy.join(", "))
         .text("measured_boot", measured)
         .text("address", &address)
         .text("disk", &disk)
@@ -140,10 +140,16 @@ const fn mode_name(mode: ShellMode) -> &'static str {
 
 fn add_warnings(around: &Around, report: &mut Report) {
     let mut warnings = Vec::<[String; 2]>::new();
-    for subsystem in around.subsystems() {
-        subsystem.visit_warnings(&mut |see, text| {
-            warnings.push([see.into(), alloc::fmt::format(text)]);
-        });
+    let mut add = |see: &str, text: core::fmt::Arguments<'_>| {
+        warnings.push([see.into(), alloc::fmt::format(text)]);
+    };
+    around
+        .subsystems()
+        .for_each(|it| it.visit_warnings(&mut add));
+    for name in crate::cluster::diststore::zero_access_keys(around) {
+        let text =
+            format_args!("the secret of S3 key {name} is all zeros; revoke it and grant it again");
+        add("diststore keys", text);
     }
     if !warnings.is_empty() {
         let mut table = report.table("warnings", columns![see warning]);

@@ -20,6 +20,11 @@ use sha2::Sha256;
 pub struct DiskKey(Digest);
 
 impl DiskKey {
+    /// An earlier version stored such a key in the TPM when it had no entropy.
+    pub fn is_zero(self) -> bool {
+        self.0 == [0; DIGEST_BYTES]
+    }
+
     /// A key for one purpose: the HMAC of the purpose.
     pub fn derive(self, purpose: &[u8]) -> Self {
         Self(Hkdf::<Sha256>::extract(Some(&self.0), purpose).0.into())

@@ -355,6 +355,15 @@ fn instance(
 }
 
 impl Subsystem for Containers {
+    fn visit_warnings(&self, visit: &mut dyn FnMut(&str, core::fmt::Arguments<'_>)) {
+        if self.secrets.key.key().is_some_and(|key| key.is_zero()) {
+            let text = format_args!(
+                "the disk key is all zeros; boot with disk-key= and store new secrets"
+            );
+            visit("containers secrets", text);
+        }
+    }
+
     fn step(&mut self, around: &mut Around) {
         self.remember(around);
         if !self.secrets.all.is_empty() || around.boot().config.compiler.is_some() {

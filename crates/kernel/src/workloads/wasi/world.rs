@@ -9,6 +9,7 @@ use super::errno::Errno;
 use super::exchange::Exchange;
 use super::forest::{Forest, Mount};
 use super::tree::NodeId;
+use crate::base::csprng::Csprng;
 use crate::base::fixed::Queue;
 use crate::base::time::{Clock, Instant};
 use crate::base::wall_clock::WallClock;
@@ -16,7 +17,6 @@ use crate::workloads::containers::Transit;
 use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
-use sha2::{Digest, Sha256};
 
 /// What a program has printed and the kernel has not taken yet; more makes it wait.
 pub const OUTPUT_BYTES: usize = 4_096;
@@ -39,7 +39,7 @@ pub struct World {
     pub bad_buffers: u16,
     /// A program has no other timer with which to measure its neighbours.
     pub clock_reads: u64,
-    random: Random,
+    random: Csprng,
     /// Bytes that the call that now waits has filled.
     random_filled: usize,
     /// While the program migrates.
@@ -98,7 +98,7 @@ impl World {
             forbidden_calls: 0,
             clock_reads: 0,
             bad_buffers: 0,
-            random: Random(start.seed),
+            random: Csprng::new(start.seed),
             random_filled: 0,
             transit: None,
             clock_offset_ns: 0,
@@ -198,23 +198,5 @@ impl World {
                 }
             }
         }
-    }
-}
-
-/// Bytes that nobody can guess from those before or after them.
-struct Random([u8; 32]);
-
-impl Random {
-    fn fill(&mut self, bytes: &mut [u8]) {
-        for (index, chunk) in bytes.chunks_mut(32).enumerate() {
-            let block = self.block(index as u64 + 1);
-            chunk.copy_from_slice(&block[..chunk.len()]);
-        }
-        self.0 = self.block(0);
-    }
-
-    fn block(&self, number: u64) -> [u8; 32] {
-        let hash = Sha256::new_with_prefix(self.0);
-        hash.chain_update(number.to_le_bytes()).finalize().into()
     }
 }

@@ -11,11 +11,7 @@ pub fn serve(around: &mut Around, account: &mut Account, board: &mut Board) {
         let Some(message) = transport.take(0, &board.memory) else {
             return;
         };
-        let mut bytes = [0; 64];
-        if !around.machine.entropy(&mut bytes) {
-            // No answer is better than one that can be guessed.
-            return transport.put_back(0, 1);
-        }
+        let bytes = around.seed::<64>();
         transport.answer(0, &mut board.memory, message, &bytes);
     }
     account.again_soon(around);

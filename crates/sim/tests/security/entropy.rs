@@ -1,0 +1,52 @@
+//! Keys are random on every machine that boots.
+
+use rayos_kernel::base::entropy::SeedSource;
+use rayos_kernel::base::time::Duration;
+use rayos_sim::{DiskSettings, Settings, World};
+use std::collections::BTreeSet;
+
+#[test]
+fn keys_never_repeat_with_jitter_as_the_only_source() {
+    let mut keys = BTreeSet::from([[0; 32]]);
+    for seed in [1, 2] {
+        let entropy = Some(SeedSource::Jitter);
+        let mut world = World::single(Settings {
+            seed,
+            entropy,
+            ..Settings::default()
+        });
+        assert!((0..100).all(|_| keys.insert(world.kernel(0).around().seed())));
+    }
+}
+
+#[test]
+#[should_panic(expected = "no entropy source works")]
+fn a_machine_without_any_source_does_not_boot() {
+    World::single(Settings {
+        entropy: None,
+        ..Settings::default()
+    });
+}
+
+#[test]
+fn the_tpm_and_the_seed_of_the_last_boot_contribute() {
+    let mut world = World::single(Settings {
+        tpm: Some(Default::default()),
+        disks: vec![DiskSettings::ssd(64)],
+        ..Settings::default()
+    });
+    let sources = |world: &mut World| {
+        world.run_for(Duration::from_secs(2));
+        let status = world.answer_of(0, "status");
+        let line = status
+            .lines()
+            .find(|line| line.starts_with("entropy"))
+            .unwrap();
+        ["rdrand", "tpm", "disk"].map(|source| line.contains(source))
+    };
+    world.lay_out(0, "disk0");
+    assert_eq!(sources(&mut world), [true, true, false]);
+    world.crash(0);
+    world.restart(0);
+    assert_eq!(sources(&mut world), [true; 3]);
+}
