@@ -12,7 +12,7 @@ use super::client::{self, leader};
 
 const SEEN_WITHIN: Duration = Duration::from_secs(120);
 
-/// What a node says of another one: `joined`, `gone`, `other key` ...
+/// What a node says of another one: `joined`, `gone`, or `greeting`.
 fn state(cluster: &mut Cluster, at: u8, of: u8) -> anyhow::Result<Option<String>> {
     let answer = cluster.run(at, "cluster peers | json")?;
     let report = Report::parse(&answer.output)?;
@@ -47,10 +47,15 @@ fn nodes_find_each_other_and_a_wrong_key_is_named_on_both_sides() -> anyhow::Res
     let mut cluster = Cluster::boot(&plan)?;
     expect_all(&mut cluster, &[1, 2], "joined")?;
     for (at, of) in [(1, 3), (3, 1)] {
-        expect_state(&mut cluster, (at, of), "other key")?;
-        let log = cluster.run(at, "log warn | where source=cluster")?;
         let line = format!("node {of} at 10.77.0.{of} has another cluster-key");
-        ensure!(log.output.contains(&line), "{}", log.output);
+        poll::until(&line, SEEN_WITHIN, || {
+            let log = cluster.run(at, "log warn | where source=cluster")?;
+            Ok(log.output.contains(&line).then_some(()))
+        })?;
+        ensure!(
+            state(&mut cluster, at, of)?.is_none(),
+            "node {of} is a peer"
+        );
     }
     cluster.crash(3)?;
     expect_joined_with_token(&mut cluster, 4)

@@ -22,16 +22,15 @@ pub struct Guest {
     since: Instant,
     token: TokenId,
     question: noise::Message,
-    answer: noise::Message,
     stage: Stage,
 }
 
-#[derive(PartialEq, Eq)]
 enum Stage {
     Heard,
     /// It is being found out whether the token is good.
     Checked,
-    Admitted,
+    /// With the answer, which is computed only for a good token.
+    Admitted(noise::Message),
 }
 
 impl Transport {
@@ -49,30 +48,24 @@ impl Transport {
         self.guests
             .retain(|guest| now.since(guest.since) < KEPT_FOR);
         if let Some(guest) = self.guests.iter().find(|it| it.question[..] == *question) {
-            if guest.stage == Stage::Admitted {
-                let answer = guest.answer.clone();
-                self.say(at, node, Body::Admit(&answer));
+            if let Stage::Admitted(answer) = &guest.stage {
+                let (key, answer) = (self.join_token(guest.token).key(), answer.clone());
+                self.say_with_key(key, at, node, Body::Admit(&answer));
             }
             return;
         }
-        if self.handshakes.take(now, 1).is_err() {
-            self.counters.handshakes_refused += 1;
-            return;
+        if self.spent_tokens.iter().any(|spent| *spent == token) {
+            return self.refuse_guest(at, node, token, Refusal::BadToken);
         }
-        self.took_long = true;
         let mut joined = self.peers.iter().filter(|peer| peer.has_joined);
         if node == self.setup.node || joined.any(|peer| peer.node == node) {
-            return self.refuse(now, at, node, Refusal::NumberTaken);
+            return self.refuse_guest(at, node, token, Refusal::NumberTaken);
         }
-        let (secret, prologue) = (self.rng.bytes(), prologue(node, EVERYBODY));
-        let key = self.join_token(token).key();
-        let answer = noise::answer(&key, &prologue, &secret, &self.setup.key, question);
-        let Some(answer) = answer else {
-            return self.refuse_token(now, at, node);
-        };
         let mut kept = noise::Message::new();
-        // One that was understood is not longer than that.
-        let _ = kept.extend_from_slice(question);
+        if kept.extend_from_slice(question).is_err() {
+            self.counters.foreign += 1;
+            return;
+        }
         self.guests_heard += 1;
         let guest = Guest {
             id: self.guests_heard,
@@ -81,22 +74,27 @@ impl Transport {
             since: now,
             token,
             question: kept,
-            answer: answer.message,
             stage: Stage::Heard,
         };
         // One that finds no room asks again.
         let _ = self.guests.push(guest);
     }
 
-    fn refuse_token(&mut self, now: Instant, at: Endpoint, node: u8) {
-        self.counters.tokens_refused += 1;
-        self.refuse(now, at, node, Refusal::BadToken);
+    fn refuse_guest(&mut self, at: Endpoint, node: u8, token: TokenId, reason: Refusal) {
+        self.counters.tokens_refused += u64::from(reason == Refusal::BadToken);
+        self.say_with_key(
+            self.join_token(token).key(),
+            at,
+            node,
+            Body::Refusal(reason),
+        );
+        self.note_refusal(self.now, node, at, reason);
     }
 
     /// A token that somebody has shown, and that has to be given up before he gets in.
     pub fn next_shown_token(&mut self) -> Option<(GuestId, TokenId)> {
         let mut guests = self.guests.iter_mut();
-        let guest = guests.find(|guest| guest.stage == Stage::Heard)?;
+        let guest = guests.find(|guest| matches!(guest.stage, Stage::Heard))?;
         guest.stage = Stage::Checked;
         Some((guest.id, guest.token))
     }
@@ -106,17 +104,32 @@ impl Transport {
         let Some(index) = self.guests.iter().position(|it| it.id == guest) else {
             return;
         };
-        let guest = &mut self.guests[index];
-        let (at, node) = (guest.at, guest.node);
-        if was_good == Some(true) {
-            guest.stage = Stage::Admitted;
-            let answer = guest.answer.clone();
+        self.now = now;
+        let Guest {
+            at, node, token, ..
+        } = self.guests[index];
+        if was_good.is_some() {
+            self.spent_tokens.push(token);
+        }
+        let (key, prologue) = (self.join_token(token).key(), prologue(node, EVERYBODY));
+        let question = &self.guests[index].question;
+        if was_good == Some(true)
+            && let Some(answer) = noise::answer(
+                &key,
+                &prologue,
+                &self.rng.bytes(),
+                &self.setup.key,
+                question,
+            )
+        {
             self.counters.admitted += 1;
-            return self.say(at, node, Body::Admit(&answer));
+            self.say_with_key(key, at, node, Body::Admit(&answer.message));
+            self.guests[index].stage = Stage::Admitted(answer.message);
+            return;
         }
         self.guests.remove(index);
-        if was_good == Some(false) {
-            self.refuse_token(now, at, node);
+        if was_good.is_some() {
+            self.refuse_guest(at, node, token, Refusal::BadToken);
         }
     }
 }

@@ -123,7 +123,6 @@ fn parse_piece(bytes: &[u8]) -> Option<Part<'_>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::prng::Prng;
 
     #[test]
     fn a_piece_is_these_bytes_and_back() {
@@ -169,18 +168,32 @@ mod tests {
 
     #[test]
     fn a_piece_that_does_not_fit_its_message_is_refused() {
-        let mut prng = Prng::new(4);
-        for _ in 0..100_000 {
-            let mut bytes = [0; 64];
-            prng.fill(&mut bytes);
-            bytes[24] = 2;
-            bytes[36..39].fill(0);
-            let length = prng.below(65) as usize;
-            let content = Content::parse(&bytes[..length]);
-            if let Some(Part::Piece(piece)) = content.map(|content| content.part) {
-                let end = piece_range(piece.total as usize, piece.index).end;
-                assert!(end <= piece.total as usize && piece.bytes.len() <= PIECE_BYTES);
-            }
+        for (total, index, length, fits) in [
+            (0, 0, 0, true),
+            (0, 1, 0, false),
+            (2, 0, 1, false),
+            (2, 0, 3, false),
+            (PIECE_BYTES, 1, 0, false),
+            (PIECE_BYTES + 1, 0, 1, false),
+            (PIECE_BYTES + 1, 1, 1, true),
+            (PIECE_BYTES + 1, 1, PIECE_BYTES, false),
+            (CLUSTER_MESSAGE_BYTES_MAX, 0, PIECE_BYTES, true),
+            (CLUSTER_MESSAGE_BYTES_MAX + 1, 0, PIECE_BYTES, false),
+        ] {
+            let part = Part::Piece(Piece {
+                channel: Channel::Raft,
+                message: 1,
+                index,
+                total: total as u32,
+                bytes: &[7; PIECE_BYTES][..length],
+            });
+            let content = Content {
+                received: Window::default(),
+                part,
+            };
+            let mut bytes = Vec::new();
+            content.emit(&mut bytes);
+            assert_eq!(Content::parse(&bytes), fits.then_some(content));
         }
     }
 }

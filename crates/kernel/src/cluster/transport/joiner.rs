@@ -1,8 +1,8 @@
 //! A machine that has a token, and asks a node for the cluster key.
 
 use super::cipher::Key;
-use super::datagram::{Body, EVERYBODY, Flaw, GREETING_BYTES_MAX, Refusal, Repr};
-use super::join_token::{JoinToken, TokenId};
+use super::datagram::{Body, EVERYBODY, GREETING_BYTES_MAX, Refusal, Repr, is_authentic};
+use super::join_token::JoinToken;
 use super::meeting::prologue;
 use super::noise;
 use crate::base::fixed::Vec;
@@ -14,7 +14,9 @@ const PATIENCE: Duration = Duration::from_secs(10);
 
 pub struct Joiner {
     node: u8,
-    token: TokenId,
+    token: JoinToken,
+    /// A node cannot authenticate its refusal of a wrong token, so that counts only at the timeout.
+    unverified: Option<Refusal>,
     initiator: noise::Initiator,
     question: noise::Message,
     ask_at: Instant,
@@ -37,7 +39,8 @@ impl Joiner {
         let (initiator, question) = noise::Initiator::new(&token.key(), &prologue, secret, &[]);
         Self {
             node,
-            token: token.id,
+            token: *token,
+            unverified: None,
             initiator,
             question,
             ask_at: now,
@@ -51,35 +54,36 @@ impl Joiner {
             return None;
         }
         self.ask_at = now + ASK_AGAIN;
-        let mut datagram = Vec::new();
         let body = Body::Join {
-            token: self.token,
+            token: self.token.id,
             question: &self.question,
         };
         let (from, to) = (self.node, EVERYBODY);
-        Repr { from, to, body }.emit(&mut datagram);
-        Some(datagram)
+        Some(Repr { from, to, body }.sign(&self.token.key()))
     }
 
     /// Takes a datagram from the network, whatever it is.
-    pub fn receive(&self, datagram: &[u8]) -> Option<Outcome> {
-        let repr = match Repr::parse(datagram) {
-            Ok(repr) if repr.to == self.node => repr,
-            Err(Flaw::Version { .. }) => return Some(Outcome::Refused(Refusal::OtherVersion)),
-            _ => return None,
-        };
+    pub fn receive(&mut self, datagram: &[u8]) -> Option<Outcome> {
+        let repr = Repr::parse(datagram)
+            .ok()
+            .filter(|repr| repr.to == self.node)?;
+        let is_authentic = is_authentic(datagram, &self.token.key());
         match repr.body {
-            Body::Admit(answer) => {
+            Body::Admit(answer) if is_authentic => {
                 let (_, payload) = self.initiator.finish(answer)?;
                 payload[..].try_into().ok().map(Outcome::Admitted)
             }
-            Body::Refusal(reason) => Some(Outcome::Refused(reason)),
+            Body::Refusal(reason) if is_authentic => Some(Outcome::Refused(reason)),
+            Body::Refusal(reason) => {
+                self.unverified = Some(reason);
+                None
+            }
             _ => None,
         }
     }
 
     pub fn give_up(&self, now: Instant) -> Option<Outcome> {
-        (now >= self.until).then_some(Outcome::Silence)
+        (now >= self.until).then_some(self.unverified.map_or(Outcome::Silence, Outcome::Refused))
     }
 
     pub fn next_deadline(&self) -> Instant {

@@ -1,10 +1,18 @@
 //! How nodes find each other and agree on keys.
 //!
-//! Each node announces itself, and the one with the lower number begins the handshake. An
-//! announcement proves nothing, so it only starts one; what there is stays until another
-//! node has proved that it knows the cluster key.
+//! ```text
+//! lower number              higher number
+//!     announcement  ------>               also in answer to the other's announcement
+//!                   <------  offer
+//!            hello  ------>
+//!                   <------  welcome
+//! ```
+//!
+//! All datagrams here have a valid MAC, but may be replays from any address. So an announcement is only answered, and
+//! the others count only if they echo a cookie that is newer than the last handshake with their sender. Answers go to
+//! the source of each datagram, so that a copy from elsewhere does not divert them.
 
-use super::datagram::{Body, EVERYBODY, Refusal, VERSION};
+use super::datagram::{Body, Cookie, Cookies, EVERYBODY, Refusal, VERSION};
 use super::notice::{Event, Notice};
 use super::peer::{Answered, Greeting, Peer};
 use super::session::Session;
@@ -40,41 +48,79 @@ impl Transport {
         let known = self.setup.peers.clone();
         for address in known.iter().copied().chain(lan) {
             let port = CLUSTER_PORT;
-            self.announce_to(Endpoint { address, port });
+            self.announce_to(Endpoint { address, port }, EVERYBODY);
         }
     }
 
-    fn announce_to(&mut self, to: Endpoint) {
-        let identity = self.identity;
-        self.say(to, EVERYBODY, Body::Announce { identity });
+    fn announce_to(&mut self, to: Endpoint, node: u8) {
+        self.say(to, node, Body::Announce(self.cookie()));
     }
 
-    pub(super) fn on_announce(&mut self, now: Instant, at: Endpoint, node: u8, identity: u64) {
-        if node == self.setup.node {
-            if identity != self.identity {
-                self.note_refusal(now, node, at, Refusal::NumberTaken);
-            }
+    const fn cookie(&self) -> Cookie {
+        Cookie {
+            identity: self.identity,
+            epoch: self.epoch,
+        }
+    }
+
+    const fn cookies(&self, echo: Cookie) -> Cookies {
+        Cookies {
+            sender: self.cookie(),
+            echo,
+        }
+    }
+
+    /// Makes everything stale that the peer has sent so far.
+    fn expire_cookies(&mut self, index: usize) {
+        self.epoch += 1;
+        self.peers[index].epoch_min = self.epoch;
+    }
+
+    fn peer(&self, node: u8) -> Option<&Peer> {
+        self.peers.iter().find(|peer| peer.node == node)
+    }
+
+    pub(super) fn on_announce(&mut self, at: Endpoint, node: u8, to: u8, sender: Cookie) {
+        let is_joined = self
+            .peer(node)
+            .is_some_and(|peer| peer.is_joined_as(sender.identity));
+        // A joined peer that addresses this node wants new keys.
+        if sender.identity == self.identity || is_joined && to == EVERYBODY {
             return;
         }
-        let Some(index) = self.meet(now, node, at, identity) else {
+        match self.setup.node < node {
+            true => self.announce_to(at, node),
+            false => self.say(at, node, Body::Offer(self.cookies(sender))),
+        }
+    }
+
+    /// Returns the sender's index in the table, unless the datagram is stale or the sender's number is taken.
+    fn accept(&mut self, now: Instant, at: Endpoint, node: u8, cookies: Cookies) -> Option<usize> {
+        let (Cookies { sender, echo }, peer) = (cookies, self.peer(node));
+        if echo.identity != self.identity || peer.is_some_and(|peer| echo.epoch < peer.epoch_min) {
+            self.counters.late += 1;
+            return None;
+        }
+        // The boot that the current one has replaced is still running.
+        let is_double = |peer: &Peer| peer.has_joined && peer.former == Some(sender.identity);
+        if node == self.setup.node || peer.is_some_and(is_double) {
+            self.refuse_stranger(now, at, node, Refusal::NumberTaken);
+            return None;
+        }
+        self.meet(now, node, at, sender.identity)
+    }
+
+    pub(super) fn on_offer(&mut self, now: Instant, at: Endpoint, node: u8, cookies: Cookies) {
+        let Some(index) = self.accept(now, at, node, cookies) else {
             return;
         };
         let peer = &mut self.peers[index];
-        if peer.is_joined_as(identity) {
-            return;
-        }
-        if (peer.address, peer.identity) != (at, identity) {
-            (peer.address, peer.identity) = (at, identity);
-            peer.greeting = None;
-        }
-        if node < self.setup.node {
-            // It is the one that begins, once it knows of us.
-            self.announce_to(at);
-        }
+        peer.identity = cookies.sender.identity;
+        peer.offer = Some((at, cookies.sender));
+        self.maybe_say_hello(index);
     }
 
-    /// The place of a node in the table. A new one takes the place of one that never joined,
-    /// for anybody can announce any number.
+    /// The index of a node in the table. If that is full, a new node replaces one that never joined.
     fn meet(&mut self, now: Instant, node: u8, at: Endpoint, identity: u64) -> Option<usize> {
         if let Some(index) = self.peers.iter().position(|peer| peer.node == node) {
             return Some(index);
@@ -98,9 +144,8 @@ impl Transport {
             return;
         };
         let prologue = prologue(own, self.peers[index].node);
-        let (secret, identity) = (self.rng.bytes(), self.identity.to_le_bytes());
-        let key = &self.setup.key;
-        let (initiator, message) = noise::Initiator::new(key, &prologue, secret, &identity);
+        let (key, secret) = (&self.setup.key, self.rng.bytes());
+        let (initiator, message) = noise::Initiator::new(key, &prologue, secret, &[]);
         self.peers[index].greeting = Some(Greeting {
             initiator,
             message,
@@ -117,76 +162,86 @@ impl Transport {
             let doublings = greeting.tries.min(GREET_DOUBLINGS_MAX);
             greeting.due = now + Duration::from_nanos(GREET_AGAIN_FIRST.as_nanos() << doublings);
             greeting.tries += 1;
-            let message = greeting.message.clone();
-            self.say(to, node, Body::Hello(&message));
+            // If a hello had no answer, its offer may be out of date.
+            if peer.offer.is_none() || greeting.tries > 1 {
+                self.announce_to(to, node);
+            }
+            self.maybe_say_hello(index);
         }
     }
 
-    pub(super) fn on_hello(&mut self, now: Instant, at: Endpoint, node: u8, question: &[u8]) {
-        let known = self.peers.iter().find(|peer| peer.node == node);
-        let known = known.and_then(|peer| peer.answered.as_ref());
+    fn maybe_say_hello(&mut self, index: usize) {
+        let peer = &self.peers[index];
+        if let (Some(greeting), Some((to, echo))) = (&peer.greeting, peer.offer) {
+            let (node, message) = (peer.node, greeting.message.clone());
+            self.say(to, node, Body::Hello(self.cookies(echo), &message));
+        }
+    }
+
+    pub(super) fn on_hello(
+        &mut self,
+        now: Instant,
+        at: Endpoint,
+        node: u8,
+        cookies: Cookies,
+        question: &[u8],
+    ) {
+        let reply = self.cookies(cookies.sender);
+        let known = self.peer(node).and_then(|peer| peer.answered.as_ref());
         if let Some(answered) = known.filter(|known| known.question[..] == *question) {
             let answer = answered.answer.clone();
-            return self.say(at, node, Body::Welcome(&answer));
+            return self.say(at, node, Body::Welcome(reply, &answer));
         }
+        let Some(index) = self.accept(now, at, node, cookies) else {
+            return;
+        };
         if self.handshakes.take(now, 1).is_err() {
             self.counters.handshakes_refused += 1;
             return;
         }
         self.took_long = true;
-        let (secret, own) = (self.rng.bytes(), self.identity.to_le_bytes());
-        let prologue = prologue(node, self.setup.node);
-        let answer = noise::answer(&self.setup.key, &prologue, &secret, &own, question);
-        let Some(answer) = answer else {
-            self.counters.other_key += 1;
-            return self.refuse(now, at, node, Refusal::OtherKey);
-        };
-        let (Some(identity), Some(index)) = (
-            identity_in(&answer.payload),
-            self.meet(now, node, at, self.identity),
-        ) else {
+        let (secret, prologue) = (self.rng.bytes(), prologue(node, self.setup.node));
+        let Some(answer) = noise::answer(&self.setup.key, &prologue, &secret, &[], question) else {
+            self.counters.damaged += 1;
             return;
         };
-        if self.is_double(index, identity) {
-            return self.refuse(now, at, node, Refusal::NumberTaken);
-        }
+        self.expire_cookies(index);
         let mut kept = noise::Message::new();
         // One that was understood is not longer than that.
         let _ = kept.extend_from_slice(question);
-        self.say(at, node, Body::Welcome(&answer.message));
+        self.say(at, node, Body::Welcome(reply, &answer.message));
         self.peers[index].answered = Some(Answered {
             question: kept,
             answer: answer.message,
-            session: Session::new(now, answer.keys, identity, at),
+            session: Session::new(now, answer.keys, cookies.sender.identity, at),
         });
     }
 
-    pub(super) fn on_welcome(&mut self, now: Instant, at: Endpoint, node: u8, answer: &[u8]) {
-        let Some(index) = self.peers.iter().position(|peer| peer.node == node) else {
+    pub(super) fn on_welcome(
+        &mut self,
+        now: Instant,
+        at: Endpoint,
+        node: u8,
+        cookies: Cookies,
+        answer: &[u8],
+    ) {
+        let Some(index) = self.accept(now, at, node, cookies) else {
             return;
         };
         let greeting = self.peers[index].greeting.as_ref();
         self.took_long = greeting.is_some();
         let finished = greeting.and_then(|greeting| greeting.initiator.finish(answer));
-        let Some((keys, payload)) = finished else {
+        let Some((keys, _)) = finished else {
             self.counters.late += 1;
             return;
         };
-        let Some(identity) = identity_in(&payload) else {
-            return;
-        };
-        if self.is_double(index, identity) {
-            return self.refuse(now, at, node, Refusal::NumberTaken);
-        }
-        self.adopt(now, index, Session::new(now, keys, identity, at));
+        self.adopt(
+            now,
+            index,
+            Session::new(now, keys, cookies.sender.identity, at),
+        );
         // The other side uses the session once it has seen that we do.
         self.peers[index].must_ping = true;
-    }
-
-    /// Does a boot speak that another one has followed, which is still there?
-    fn is_double(&self, index: usize, identity: u64) -> bool {
-        let peer = &self.peers[index];
-        peer.has_joined && peer.former == Some(identity)
     }
 
     /// The other side has proved that it knows the key of a new session.
@@ -202,8 +257,9 @@ impl Transport {
         }
         peer.departures.resend_all();
         (peer.address, peer.identity) = (session.address, session.identity);
-        (peer.greeting, peer.answered, peer.refusal) = (None, None, None);
+        (peer.greeting, peer.answered, peer.offer) = (None, None, None);
         peer.session = Some(session);
+        self.expire_cookies(index);
         self.counters.handshakes += 1;
         self.on_heard(now, index);
     }
@@ -218,18 +274,22 @@ impl Transport {
     }
 
     /// Tells the other side and our log why nothing passes.
-    pub(super) fn refuse(&mut self, now: Instant, at: Endpoint, node: u8, reason: Refusal) {
-        self.say(at, node, Body::Refusal(reason));
+    pub(super) fn refuse_stranger(
+        &mut self,
+        now: Instant,
+        at: Endpoint,
+        node: u8,
+        reason: Refusal,
+    ) {
+        if self.refusals.take(now, 1).is_ok() {
+            // A MAC with the cluster key would let the stranger test guesses offline.
+            self.say_with_key([0; 32], at, node, Body::Refusal(reason));
+        }
         self.note_refusal(now, node, at, reason);
     }
 
-    /// Nobody vouches for a refusal, so it is noted and changes nothing.
+    /// Anybody can send a refusal, so it is only logged.
     pub(super) fn note_refusal(&mut self, now: Instant, node: u8, at: Endpoint, reason: Refusal) {
-        let peer = self.peers.iter_mut().find(|peer| peer.node == node);
-        // A token says nothing of the node whose number its bearer wants.
-        if let Some(peer) = peer.filter(|_| reason != Refusal::BadToken) {
-            peer.refusal = Some(reason);
-        }
         let event = Event::Refused(reason);
         let address = at;
         self.notices.add(
@@ -255,9 +315,4 @@ pub(super) fn notice(peer: &Peer, event: Event) -> Notice {
 pub(super) fn prologue(initiator: u8, other: u8) -> [u8; 8] {
     let [a, b, c, d, e] = *b"rayos";
     [a, b, c, d, e, VERSION, initiator, other]
-}
-
-fn identity_in(payload: &noise::Payload) -> Option<u64> {
-    let bytes = payload[..].try_into().ok()?;
-    Some(u64::from_le_bytes(bytes))
 }

@@ -5,7 +5,8 @@
 //!
 //! Limits: those below; what finds no room is refused and counted, for each node on its own.
 //! Invariants: a message is taken at most once; nothing of it is taken from who does not know
-//! the cluster key; a node that does not answer costs the others nothing.
+//! the cluster key; a node that does not answer costs the others nothing; a datagram that is not
+//! authentic changes only counters and the log.
 
 mod admission;
 mod arrivals;
@@ -37,7 +38,7 @@ pub use notice::Notice;
 pub use view::{PeerState, PeerView};
 
 use crate::base::csprng::{Csprng, Seed};
-use crate::base::fixed::{Queue, Table, Vec};
+use crate::base::fixed::{Queue, Ring, Table, Vec};
 use crate::base::metric::Usage;
 use crate::base::pause::Pause;
 use crate::base::prng::Prng;
@@ -50,7 +51,7 @@ use admission::Guest;
 use arrivals::Arrivals;
 use core::fmt;
 use core::net::IpAddr;
-use datagram::{Body, Flaw, GREETING_BYTES_MAX, Repr};
+use datagram::{Body, EVERYBODY, Flaw, GREETING_BYTES_MAX, Repr, is_authentic};
 use notice::{Event, Notices};
 use peer::{Patience, Peer};
 
@@ -82,6 +83,9 @@ pub const CLUSTER_PORT: u16 = 7077;
 
 /// How long a wire that takes no more is left alone.
 const RESUME_AFTER: Duration = Duration::from_millis(1);
+
+/// Answers to datagrams that are not authentic, whose source address may be forged.
+const REFUSALS_PER_S: u64 = 16;
 
 const MEMORY_OVER_LONG_MESSAGES: u64 = 16 << 20;
 
@@ -148,6 +152,8 @@ pub struct Transport {
     setup: Setup,
     /// A random number of this boot.
     identity: u64,
+    /// See `Cookie`.
+    epoch: u64,
     rng: Csprng,
     prng: Prng,
     now: Instant,
@@ -159,6 +165,9 @@ pub struct Transport {
     /// Datagrams outside of sessions; who misses one says something again.
     greetings: Queue<(Endpoint, Vec<u8, GREETING_BYTES_MAX>), { 2 * CLUSTER_PEERS_MAX }>,
     handshakes: TokenBucket,
+    refusals: TokenBucket,
+    /// Used or expired; replaying their requests causes no further writes to the store.
+    spent_tokens: Ring<TokenId, { 8 * CLUSTER_PEERS_MAX }>,
     guests: Table<Guest, CLUSTER_GUESTS_MAX>,
     guests_heard: GuestId,
     /// The datagram that came last belonged to a handshake, which is a lot of arithmetic.
@@ -191,7 +200,7 @@ counters! {
         other_version,
         /// Datagrams that are none of this protocol, or for another node.
         foreign,
-        /// Datagrams of a session that is over.
+        /// Datagrams of a session or handshake that is over.
         late,
         /// Datagrams that came twice.
         replayed,
@@ -228,6 +237,9 @@ impl Transport {
             handshakes: TokenBucket::new(rate, rate),
             guests: Table::default(),
             guests_heard: 0,
+            epoch: 0,
+            refusals: TokenBucket::new(REFUSALS_PER_S, REFUSALS_PER_S),
+            spent_tokens: Ring::new(),
             took_long: false,
             lan: None,
             announced: 0,
@@ -262,24 +274,33 @@ impl Transport {
             }
             Err(Flaw::Version { from: node, .. }) => {
                 self.counters.other_version += 1;
-                return self.refuse(now, from, node, Refusal::OtherVersion);
+                return self.refuse_stranger(now, from, node, Refusal::OtherVersion);
             }
         };
-        let is_for_all = matches!(repr.body, Body::Announce { .. } | Body::Join { .. });
-        let own = self.setup.node;
-        if !is_for_all && (repr.to != own || repr.from == own) {
+        let is_for_all = matches!(repr.body, Body::Announce(_) | Body::Join { .. });
+        if repr.to != self.setup.node && !(is_for_all && repr.to == EVERYBODY) {
             self.counters.foreign += 1;
             return;
         }
+        let node = repr.from;
         match repr.body {
-            Body::Announce { identity } => self.on_announce(now, from, repr.from, identity),
-            Body::Hello(message) => self.on_hello(now, from, repr.from, message),
-            Body::Welcome(message) => self.on_welcome(now, from, repr.from, message),
             Body::Sealed { .. } => self.on_sealed(from, datagram, &repr),
-            Body::Refusal(reason) => self.note_refusal(now, repr.from, from, reason),
-            Body::Join { token, question } => self.on_join(now, from, repr.from, (token, question)),
+            Body::Refusal(reason) => self.note_refusal(now, node, from, reason),
             // For a machine that is no node yet.
             Body::Admit(_) => self.counters.late += 1,
+            Body::Join { token, .. } if !is_authentic(datagram, &self.join_token(token).key()) => {
+                self.counters.tokens_refused += 1;
+                self.refuse_stranger(now, from, node, Refusal::BadToken);
+            }
+            Body::Join { token, question } => self.on_join(now, from, node, (token, question)),
+            _ if !is_authentic(datagram, &self.setup.key) => {
+                self.counters.other_key += 1;
+                self.refuse_stranger(now, from, node, Refusal::OtherKey);
+            }
+            Body::Announce(sender) => self.on_announce(from, node, repr.to, sender),
+            Body::Offer(cookies) => self.on_offer(now, from, node, cookies),
+            Body::Hello(cookies, message) => self.on_hello(now, from, node, cookies, message),
+            Body::Welcome(cookies, message) => self.on_welcome(now, from, node, cookies, message),
         }
     }
 
@@ -331,14 +352,17 @@ impl Transport {
 
     /// Says something outside of a session.
     fn say(&mut self, to: Endpoint, node: u8, body: Body<'_>) {
-        let mut datagram = Vec::new();
+        self.say_with_key(self.setup.key, to, node, body);
+    }
+
+    fn say_with_key(&mut self, key: Key, to: Endpoint, node: u8, body: Body<'_>) {
         let from = self.setup.node;
-        Repr {
+        let datagram = Repr {
             from,
             to: node,
             body,
         }
-        .emit(&mut datagram);
+        .sign(&key);
         // What finds no room is said again, as if it were lost.
         let _ = self.greetings.push((to, datagram));
     }

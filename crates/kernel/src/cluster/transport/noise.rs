@@ -62,8 +62,6 @@ impl Initiator {
 pub struct Answer {
     pub keys: Keys,
     pub message: Message,
-    /// What the first message brought.
-    pub payload: Payload,
 }
 
 /// `None`: the sender has another cluster key, or the message was changed.
@@ -75,7 +73,7 @@ pub fn answer(
     first: &[u8],
 ) -> Option<Answer> {
     let mut transcript = Transcript::new(cluster, prologue);
-    let (public, theirs) = transcript.read(first, None)?;
+    let (public, _) = transcript.read(first, None)?;
     let message = transcript.write(secret, Some(&public), payload);
     let (receiving, sending, name) = transcript.split();
     Some(Answer {
@@ -85,7 +83,6 @@ pub fn answer(
             name,
         },
         message,
-        payload: theirs,
     })
 }
 

@@ -10,6 +10,8 @@ use core::fmt;
 
 /// The same trouble with the same node is told again after that time.
 const AGAIN_AFTER: Duration = Duration::from_secs(60);
+/// Refusals that are logged within that time; anybody can cause them.
+const REFUSALS_MAX: usize = 16;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Notice {
@@ -30,16 +32,20 @@ pub enum Event {
 #[derive(Default)]
 pub struct Notices {
     news: Queue<Notice, { 2 * CLUSTER_PEERS_MAX }>,
-    told: Ring<(Instant, u8, Refusal), 16>,
+    told: Ring<(Instant, u8, Refusal), REFUSALS_MAX>,
 }
 
 impl Notices {
     pub fn add(&mut self, now: Instant, notice: Notice) {
         if let Event::Refused(reason) = notice.event {
-            let is_known = self.told.iter().any(|(at, node, known)| {
-                (*node, *known) == (notice.node, reason) && now.since(*at) < AGAIN_AFTER
-            });
-            if is_known {
+            let recent = || {
+                self.told
+                    .iter()
+                    .filter(|(at, ..)| now.since(*at) < AGAIN_AFTER)
+            };
+            let is_known =
+                recent().any(|(_, node, known)| (*node, *known) == (notice.node, reason));
+            if is_known || recent().count() == REFUSALS_MAX {
                 return;
             }
             self.told.push((now, notice.node, reason));

@@ -1,6 +1,6 @@
 //! What a node knows of another one: its address, keys and messages.
 
-use super::datagram::Refusal;
+use super::datagram::Cookie;
 use super::departures::Departures;
 use super::noise;
 use super::session::Session;
@@ -35,9 +35,9 @@ impl Patience {
 
 pub struct Peer {
     pub node: u8,
-    /// Where it was last announced or heard.
+    /// Where it was last heard.
     pub address: Endpoint,
-    /// Of the boot that was announced last.
+    /// Of the boot that was heard last.
     pub identity: u64,
     pub session: Option<Session>,
     /// We have asked for a session.
@@ -46,7 +46,10 @@ pub struct Peer {
     pub answered: Option<Answered>,
     /// The boot before this one; should it speak again, two machines have the number.
     pub former: Option<u64>,
-    pub refusal: Option<Refusal>,
+    /// The source and the cookie of its last offer.
+    pub offer: Option<(Endpoint, Cookie)>,
+    /// Datagrams that echo an earlier epoch of this node are stale.
+    pub epoch_min: u64,
     pub departures: Departures,
     /// Its messages that are complete.
     pub completed: Window,
@@ -100,7 +103,8 @@ impl Peer {
             greeting: None,
             answered: None,
             former: None,
-            refusal: None,
+            offer: None,
+            epoch_min: 0,
             departures: Departures::default(),
             completed: Window::default(),
             heard: now,

@@ -1,6 +1,5 @@
 //! What can be seen of the other nodes.
 
-use super::datagram::Refusal;
 use super::peer::{Peer, PeerCounters};
 use super::{Counters, Transport};
 use crate::base::time::Duration;
@@ -14,9 +13,6 @@ pub enum PeerState {
     Gone,
     /// It was announced, and keys are not agreed on yet.
     Greeting,
-    OtherKey,
-    OtherVersion,
-    NumberTaken,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -39,20 +35,14 @@ impl PeerState {
             Self::Joined => "joined",
             Self::Gone => "gone",
             Self::Greeting => "greeting",
-            Self::OtherKey => "other key",
-            Self::OtherVersion => "other version",
-            Self::NumberTaken => "number taken",
         }
     }
 
     const fn of(peer: &Peer) -> Self {
-        match (peer.has_joined, peer.refusal) {
-            (true, _) => Self::Joined,
-            (false, Some(Refusal::OtherKey)) => Self::OtherKey,
-            (false, Some(Refusal::OtherVersion)) => Self::OtherVersion,
-            (false, Some(Refusal::NumberTaken)) => Self::NumberTaken,
-            (false, _) if peer.session.is_some() => Self::Gone,
-            (false, _) => Self::Greeting,
+        match peer.has_joined {
+            true => Self::Joined,
+            false if peer.session.is_some() => Self::Gone,
+            false => Self::Greeting,
         }
     }
 }

@@ -1,5 +1,6 @@
 //! What holds between nodes, whatever the network does.
 
+mod attacks;
 mod world;
 
 use super::{
@@ -65,7 +66,7 @@ fn a_replayed_datagram_and_rubbish_are_counted_and_change_nothing() {
         let counters = world.nodes[1].counters();
         counters.replayed + counters.late
     };
-    assert_eq!(ignored(&world), 0);
+    let ignored_before = ignored(&world);
     world.replay_all();
     for length in 0..100 {
         let mut rubbish = std::vec![0; length];
@@ -73,7 +74,7 @@ fn a_replayed_datagram_and_rubbish_are_counted_and_change_nothing() {
         world.launch(0, 1, rubbish);
     }
     world.run_for(Duration::from_secs(2));
-    assert!(ignored(&world) > 0);
+    assert!(ignored(&world) > ignored_before);
     assert_eq!(world.nodes[1].counters().foreign, 100);
     assert_eq!((world.received.len(), world.log.clone()), before);
     assert!(world.all_have_joined());
@@ -85,8 +86,8 @@ fn a_wrong_key_is_named_on_both_sides_and_nothing_passes() {
     world.add(3, [8; 32]);
     world.run_for(Duration::from_secs(5));
     for (of, at) in [(2, 0), (2, 1), (0, 2), (1, 2)] {
-        assert_eq!(world.state(of, at), Some(PeerState::OtherKey));
-        assert_eq!(world.send(at, of, 1), Err(Refused::Gone));
+        assert_eq!(world.state(of, at), None);
+        assert_eq!(world.send(at, of, 1), Err(Refused::Unknown));
         let node = of + 1;
         let line = std::format!("node {node} at 10.77.0.{node} has another cluster-key");
         let lines = world.told(at);
@@ -238,11 +239,9 @@ fn the_key_leaves_only_for_a_token_that_was_given_up() {
     node.transmit(now, &mut |_, _| true);
     now = now + SECOND;
     assert!(answer(node, &mut joiners[0], now) == Some(Outcome::Admitted([7; 32])));
-    assert!(answer(node, &mut joiners[1], now).is_none());
-    let (second, _) = node.next_shown_token().unwrap();
-    node.on_token_checked(now, second, Some(false));
     let refused = Some(Outcome::Refused(Refusal::BadToken));
     assert!(answer(node, &mut joiners[1], now) == refused);
+    assert_eq!(node.next_shown_token(), None);
     assert_eq!(
         (node.counters().admitted, node.counters().tokens_refused),
         (1, 2)
@@ -260,7 +259,11 @@ fn a_token_of_another_cluster_and_a_number_that_is_taken_are_refused() {
         (2, node.join_token(*b"abcd"), Refusal::NumberTaken),
     ] {
         let mut joiner = Joiner::new(now, number, &token, [3; 32]);
-        assert!(answer(node, &mut joiner, now) == Some(Outcome::Refused(reason)));
+        let at_once = answer(node, &mut joiner, now);
+        // Anybody could have sent the refusal of a foreign token.
+        assert_eq!(at_once.is_none(), token == foreign);
+        let outcome = at_once.or(joiner.give_up(now + Duration::from_secs(10)));
+        assert!(outcome == Some(Outcome::Refused(reason)));
     }
     assert_eq!(node.next_shown_token(), None);
 }

@@ -3,6 +3,7 @@
 use crate::base::fixed::Vec;
 use crate::base::prng::Prng;
 use crate::base::time::{Duration, Instant};
+use crate::cluster::transport::datagram::{Body, Repr};
 use crate::cluster::transport::{
     CLUSTER_PORT, Channel, Notice, PeerState, Refused, Setup, Transport,
 };
@@ -50,6 +51,8 @@ pub struct World {
     pub cuts: BTreeSet<(usize, usize)>,
     on_the_way: List<Datagram>,
     recorded: List<Datagram>,
+    /// Every datagram outside of a session, with the machine that sent it.
+    pub handshakes: BTreeSet<(usize, List<u8>)>,
     /// By its number: who sent it, who is to have it, its length.
     sent: BTreeMap<u64, (usize, usize, usize)>,
     pub received: BTreeSet<u64>,
@@ -68,6 +71,7 @@ impl World {
             cuts: BTreeSet::new(),
             on_the_way: List::new(),
             recorded: List::new(),
+            handshakes: BTreeSet::new(),
             sent: BTreeMap::new(),
             received: BTreeSet::new(),
         };
@@ -154,6 +158,9 @@ impl World {
     }
 
     fn carry(&mut self, from: usize, address: IpAddr, bytes: &[u8]) {
+        if !matches!(Repr::parse(bytes).unwrap().body, Body::Sealed { .. }) {
+            self.handshakes.insert((from, bytes.to_vec()));
+        }
         for to in 0..self.nodes.len() {
             let is_meant = address == EVERYBODY || address == endpoint(to).address;
             if to == from || !is_meant || self.cuts.contains(&(from, to)) {
@@ -252,7 +259,7 @@ impl World {
 
 const EVERYBODY: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 77, 0, 255));
 
-fn endpoint(index: usize) -> Endpoint {
+pub fn endpoint(index: usize) -> Endpoint {
     Endpoint {
         address: Ipv4Addr::new(10, 77, 0, index as u8 + 1).into(),
         port: CLUSTER_PORT,
