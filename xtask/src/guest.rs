@@ -170,7 +170,7 @@ pub fn make_disk(
     let mut shape = Shape::new(Boot::Pvh)
         .cores(1)
         // A machine outside of a cluster would found a store of its own on the disk.
-        .setting("node=1 cluster-key=only-for-formatting ip=10.0.2.15/24")
+        .setting("node=1 cluster-key=only-for-formatting-0123456789abcdef0123 ip=10.0.2.15/24")
         .virtio(Device::network("net0", Backend::User, HARDWARE_ADDRESS))
         .virtio(Device::new("disk0", Role::Disk(image.into())));
     shape.build = build;

@@ -41,7 +41,7 @@ fn expect_all(cluster: &mut Cluster, nodes: &[u8], wanted: &str) -> anyhow::Resu
 
 #[test]
 fn nodes_find_each_other_and_a_wrong_key_is_named_on_both_sides() -> anyhow::Result<()> {
-    let mut plan = Plan::new(4).setting(3, "cluster-key=another-key");
+    let mut plan = Plan::new(4).setting(3, "cluster-key=another-key-0123456789abcdef0123");
     plan.machine = plan.machine.memory_mib(64).setting("founders=2");
     plan.stranger = Some(4);
     let mut cluster = Cluster::boot(&plan)?;

@@ -215,7 +215,7 @@ mod interop {
             .virtio(Device::new("disk0", Role::Disk(disk)))
             .virtio(Device::new("entropy0", Role::Entropy));
         let settings = format!(
-            "node={node} ip=10.77.0.{node}/24 cluster-key=key-of-the-lab founders=2 store=open"
+            "node={node} ip=10.77.0.{node}/24 cluster-key=key-of-the-lab-0123456789abcdef0123 founders=2 store=open"
         );
         let mut session = Session::start(&shape.setting(&settings), WITHIN)?;
         session.wait_until_ready(WITHIN)?;

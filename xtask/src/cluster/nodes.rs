@@ -92,7 +92,7 @@ impl Plan {
             shape = shape.tpm(TpmInterface::Crb, &state);
         }
         if !shape.has_setting("cluster-key") && self.stranger != Some(node) {
-            shape = shape.setting("cluster-key=xtask-cluster");
+            shape = shape.setting("cluster-key=xtask-cluster-0123456789abcdef0123");
         }
         let own = self.own_settings.iter().filter(|(of, _)| *of == node);
         Ok(Node {

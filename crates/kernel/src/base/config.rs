@@ -241,7 +241,7 @@ impl Config {
             "ntp" => self.time_servers = parse_time_servers(value)?,
             "token" => self.token = Some(Token::parse(value)?),
             "node" => self.cluster.node = Some(membership::parse_node(value)?),
-            "cluster-key" => self.cluster.key = Some(Secret::parse(value)?),
+            "cluster-key" => self.cluster.key = Some(membership::parse_key(value)?),
             "peers" => self.cluster.peers = membership::parse_peers(value)?,
             "region" => self.cluster.region = Some(membership::parse_region(value)?),
             "link" => self.cluster.link_mbit_per_s = Some(membership::parse_link(value)?),

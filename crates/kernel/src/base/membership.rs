@@ -48,6 +48,15 @@ pub const fn is_on_cluster_network(address: IpAddr) -> bool {
     matches!(address, IpAddr::V4(address) if matches!(address.octets(), [10, 77, 0, _]))
 }
 
+/// Announcements and certificates allow guessing the key offline. Stretching that a boot can afford would add only some
+/// 16 bits to a password, so the key must have the length of 128 bits in hexadecimal.
+pub fn parse_key(value: &str) -> Result<Secret, &'static str> {
+    let key = Secret::parse(value)
+        .ok()
+        .filter(|key| key.byte_count() >= 32);
+    key.ok_or("must be 32 to 64 characters; try openssl rand -hex 16")
+}
+
 pub fn parse_link(value: &str) -> Result<u32, &'static str> {
     value.parse().map_err(|_| "must be a number of Mbit/s")
 }
@@ -89,11 +98,19 @@ mod tests {
 
     #[test]
     fn a_node_has_a_number_and_a_key() {
-        let config = Config::parse("node=7 cluster-key=correct-horse peers=10.0.0.2,fd00::2");
+        let config = Config::parse(
+            "node=7 cluster-key=5f0c9a7e31d84b62c07e19f3a6d2b845 peers=10.0.0.2,fd00::2",
+        );
         let cluster = &config.cluster;
         assert_eq!((cluster.node, cluster.peers.len()), (Some(7), 2));
         assert_eq!(cluster.address().unwrap().octets(), [10, 77, 0, 7]);
-        assert!(cluster.key.as_ref().unwrap().is(b"correct-horse"));
+        assert!(
+            cluster
+                .key
+                .as_ref()
+                .unwrap()
+                .is(b"5f0c9a7e31d84b62c07e19f3a6d2b845")
+        );
         assert!(config.problems.is_empty());
     }
 
@@ -102,7 +119,10 @@ mod tests {
         for (words, bad) in [
             ("node=0", "node=0"),
             ("node=255", "node=255"),
-            ("cluster-key=short", "cluster-key=(hidden)"),
+            (
+                "cluster-key=5f0c9a7e31d84b62c07e19f3a6d2b84",
+                "cluster-key=(hidden)",
+            ),
             ("peers=10.0.0.1,", "peers=10.0.0.1,"),
             (
                 "peers=1.1.1.1,1.1.1.1,1.1.1.1,1.1.1.1,1.1.1.1,1.1.1.1,1.1.1.1,1.1.1.1,1.1.1.1",

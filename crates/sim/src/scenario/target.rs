@@ -81,7 +81,7 @@ impl SimTarget {
 }
 
 fn member(alone: &Settings, node: u8, lan: &Segment) -> Settings {
-    let own = format!("ip=off node={node} cluster-key=scenario-key");
+    let own = format!("ip=off node={node} cluster-key=scenario-key-0123456789abcdef0123");
     Settings {
         seed: u64::from(node),
         command_line: format!("{own} {}", alone.command_line),

@@ -119,7 +119,7 @@ fn keys_and_the_host_key_survive_a_power_cut() {
 fn a_node_without_a_disk_derives_its_host_key() {
     let fingerprints = [(1, "first"), (2, "first"), (1, "other")].map(|(node, key)| {
         let (mut world, _) = boot(
-            &format!("ssh-key={KEY} node={node} cluster-key={key}-cluster"),
+            &format!("ssh-key={KEY} node={node} cluster-key={key}-cluster-0123456789abcdef0123"),
             0,
         );
         let first = field(&mut world, "fingerprint");

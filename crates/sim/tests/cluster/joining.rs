@@ -11,7 +11,10 @@ const SECOND: Duration = Duration::from_secs(1);
 fn world() -> World {
     let lan = Segment::new(0);
     let machine = |node: u64| {
-        let key = ["", " cluster-key=scenario-key founders=2"][usize::from(node < 3)];
+        let key = [
+            "",
+            " cluster-key=scenario-key-0123456789abcdef0123 founders=2",
+        ][usize::from(node < 3)];
         Settings {
             seed: node,
             command_line: format!("shell=framed ip=off node={node}{key}"),

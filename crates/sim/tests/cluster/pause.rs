@@ -15,7 +15,7 @@ fn cluster() -> World {
     let node = |node: u64| Settings {
         seed: node,
         command_line: format!(
-            "shell=framed ip=off node={node} cluster-key=scenario-key founders={NODES}"
+            "shell=framed ip=off node={node} cluster-key=scenario-key-0123456789abcdef0123 founders={NODES}"
         ),
         disks: vec![DiskSettings::ssd(64)],
         segments: vec![Segment::new(node), lan.clone()],

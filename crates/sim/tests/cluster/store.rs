@@ -12,7 +12,7 @@ fn cluster() -> World {
     let node = |node: u64| Settings {
         seed: node,
         command_line: format!(
-            "shell=framed ip=off node={node} cluster-key=scenario-key founders=2"
+            "shell=framed ip=off node={node} cluster-key=scenario-key-0123456789abcdef0123 founders=2"
         ),
         disks: vec![DiskSettings::ssd(DISK_MEBIBYTES)],
         segments: vec![Segment::new(node), lan.clone()],

@@ -17,9 +17,9 @@ fn cluster() -> (World, Peer) {
     let lan = Segment::new(0);
     let machine = |node: u64| {
         let key = if node < 3 {
-            "scenario-key"
+            "scenario-key-0123456789abcdef0123"
         } else {
-            "another-key"
+            "another-key-0123456789abcdef0123"
         };
         Settings {
             seed: node,

@@ -107,7 +107,9 @@ fn a_node_of_the_cluster_is_never_blocked() {
     let lan = Segment::new(0);
     let node = |node: u64| Settings {
         seed: node,
-        command_line: format!("shell=framed ip=off node={node} cluster-key=scenario-key"),
+        command_line: format!(
+            "shell=framed ip=off node={node} cluster-key=scenario-key-0123456789abcdef0123"
+        ),
         segments: vec![Segment::new(node), lan.clone()],
         ..Settings::default()
     };

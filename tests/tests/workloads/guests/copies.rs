@@ -82,7 +82,7 @@ pub fn cluster<const N: usize>(system: System, settings: &str) -> Result<(Lab, [
         }
         Node::boot(
             shape.setting(&format!(
-                "node={node} cluster-key=for-the-guests {settings}"
+                "node={node} cluster-key=for-the-guests-0123456789abcdef0123 {settings}"
             )),
             system,
         )

@@ -41,7 +41,7 @@ impl Site {
             (0..4 * index).for_each(|_| segment.set_plugged(segment.join("").station(), false));
         }
         let machines = nodes.iter().zip(1..).map(|(cards, node)| {
-            let cluster = format!("node={node} cluster-key=key-of-the-site");
+            let cluster = format!("node={node} cluster-key=key-of-the-site-0123456789abcdef0123");
             let cluster = if is_cluster { &cluster } else { "" };
             Settings {
                 seed: node,

@@ -12,7 +12,7 @@ pub fn empty_cluster(lan: &Segment) -> World {
     let machine = |node: u64| Settings {
         seed: node,
         command_line: format!(
-            "shell=framed ip=off node={node} cluster-key=scenario-key founders=3"
+            "shell=framed ip=off node={node} cluster-key=scenario-key-0123456789abcdef0123 founders=3"
         ),
         disks: vec![DiskSettings::ssd(64)],
         segments: vec![Segment::new(node), lan.clone()],
