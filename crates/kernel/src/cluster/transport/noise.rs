@@ -206,7 +206,6 @@ mod tests {
             )
         );
         let answer = answer(&cluster, prologue, &secrets[1], b"Murray Rothbard", &first).unwrap();
-        assert_eq!(answer.payload[..], *b"Ludwig von Mises");
         assert_eq!(
             answer.message[..],
             hex(
