@@ -102,7 +102,7 @@ impl Running {
             replica: Replica::new(raft),
             sharding: Sharding::new(setup, recovered),
             founding: Founding::new(facts.founders, facts.is_alone, quota),
-            writes: Writes::new(boot),
+            writes: Writes::new(boot, settings.entry_bytes_max()),
             watches: Watches::default(),
             orders: Orders::default(),
             tracks: Tracks::default(),
@@ -450,10 +450,16 @@ impl Running {
 
     /// Tells those who have waited too long.
     fn give_up(&mut self, now: Instant, server: &mut Server, spans: &mut Spans) {
+        let stopped = self.replica.trouble.map(|_| Failure::Stopped);
         for client in self.reads.give_up(now) {
-            server.fail(now, client, spans, Failure::NoLeader);
+            server.fail(now, client, spans, stopped.unwrap_or(Failure::NoLeader));
         }
-        while let Some((client, failure)) = self.writes.give_up(now) {
+        while let Some((client, mut failure)) = self.writes.give_up(now) {
+            if failure == Failure::NoLeader {
+                let leader = self.replica.raft.leader_node();
+                let overloaded = leader.map(|_| Failure::Overloaded);
+                failure = stopped.or(overloaded).unwrap_or(failure);
+            }
             server.fail(now, client, spans, failure);
         }
     }

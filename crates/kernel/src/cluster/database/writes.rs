@@ -43,6 +43,7 @@ struct Write {
 
 pub struct Writes {
     origin: Member,
+    entry_bytes_max: usize,
     waiting: BTreeMap<u64, Write>,
     bytes: usize,
     high_water: usize,
@@ -55,9 +56,10 @@ pub struct Writes {
 
 impl Writes {
     /// `origin` has a random number of this boot.
-    pub const fn new(origin: Member) -> Self {
+    pub const fn new(origin: Member, entry_bytes_max: usize) -> Self {
         Self {
             origin,
+            entry_bytes_max,
             waiting: BTreeMap::new(),
             bytes: 0,
             high_water: 0,
@@ -75,9 +77,12 @@ impl Writes {
         entry: &[u8],
         cause: Option<Context>,
     ) -> Result<(), Failure> {
+        if entry.len() > self.entry_bytes_max {
+            return Err(Failure::TooLarge);
+        }
         if self.bytes + entry.len() > DATABASE_WRITE_BYTES_MAX {
             self.refused += 1;
-            return Err(Failure::NoLeader);
+            return Err(Failure::Overloaded);
         }
         self.newest += 1;
         self.bytes += entry.len();
@@ -215,8 +220,16 @@ mod tests {
     }
 
     #[test]
+    fn a_full_buffer_is_not_reported_as_a_cluster_failure() {
+        let mut writes = Writes::new(ORIGIN, usize::MAX);
+        let entry = alloc::vec![0; DATABASE_WRITE_BYTES_MAX / 8];
+        let refusal = (0..9).find_map(|it| writes.add(Instant::ZERO, it, &entry, None).err());
+        assert_eq!(refusal, Some(Failure::Overloaded));
+    }
+
+    #[test]
     fn a_write_goes_to_each_leader_once_and_again_after_silence() {
-        let mut writes = Writes::new(ORIGIN);
+        let mut writes = Writes::new(ORIGIN, 1);
         let at = |millis| Instant::ZERO + Duration::from_millis(millis);
         writes.add(at(0), 1, b"a", None).unwrap();
         writes.add(at(0), 2, b"b", None).unwrap();

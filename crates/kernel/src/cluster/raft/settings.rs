@@ -39,6 +39,12 @@ impl Settings {
         }
     }
 
+    /// The largest entry that is sure to find space: only a log that is half full is compacted.
+    pub const fn entry_bytes_max(&self) -> usize {
+        const HEADERS_BYTES_MAX: usize = 256;
+        (self.log_bytes_max / 2).saturating_sub(HEADERS_BYTES_MAX)
+    }
+
     /// No voter is more impatient than that, whatever it has measured.
     pub fn lease(&self) -> Duration {
         Duration::from_nanos(self.election_timeout.as_nanos() / 10 * 9)

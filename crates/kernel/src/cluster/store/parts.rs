@@ -36,6 +36,11 @@ impl<'a> Part<'a> {
         self.bytes.len()
     }
 
+    /// Do the parts before this one exceed what `Parts` keeps, even without other clients?
+    pub fn exceeds(&self, quota: u64) -> bool {
+        self.offset > bytes_max(quota)
+    }
+
     pub fn write_to(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&header(PART | if self.is_last { PART_END } else { 0 }, 0));
         out.extend_from_slice(&self.owner.0.to_le_bytes());
@@ -90,10 +95,13 @@ impl Parts {
         }
         self.incomplete.push((part.owner, entry));
         // Clients that went away leave parts behind; the oldest make room.
-        let bytes_max = STORE_PARTS_BYTES_MAX.min((quota / 4) as usize);
-        while self.bytes() > bytes_max {
+        while self.bytes() > bytes_max(quota) {
             self.incomplete.remove(0);
         }
         None
     }
+}
+
+fn bytes_max(quota: u64) -> usize {
+    STORE_PARTS_BYTES_MAX.min((quota / 4) as usize)
 }

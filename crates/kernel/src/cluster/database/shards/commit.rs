@@ -69,6 +69,7 @@ impl Link {
             Err(Failure::Busy) => (Stage::Aborted, "its keys stayed busy"),
             Err(Failure::NoLeader) => (Stage::Aborted, "a shard has no leader"),
             Err(Failure::Unknown) => (Stage::Unknown, "the deciding shard did not answer"),
+            Err(_) => (Stage::Aborted, "a shard refused it"),
         };
         self.hub().end(number, stage, reason);
         result

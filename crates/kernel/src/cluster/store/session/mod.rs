@@ -68,6 +68,12 @@ pub enum Failure {
     Unknown,
     /// It was not executed: its keys stayed locked or kept moving, or too many requests wait.
     Busy,
+    /// It was not executed: the write buffer or the leader's log is full.
+    Overloaded,
+    /// It was not executed: the log on this disk has no space for an entry of this size.
+    TooLarge,
+    /// It was not executed: this node applies no more entries.
+    Stopped,
 }
 
 impl Failure {
@@ -75,7 +81,10 @@ impl Failure {
         match self {
             Self::NoLeader => "CLUSTERDOWN The cluster is down: too few nodes can reach each other",
             Self::Busy => "TRYAGAIN The keys are busy; the command was not executed",
-            Self::Unknown => "UNKNOWN The leader changed; the command may have been executed",
+            Self::Unknown => "UNKNOWN No result arrived in time; the command may have been executed",
+            Self::Overloaded => "TRYAGAIN The store is overloaded; the command was not executed",
+            Self::TooLarge => "OOM the command or pipeline is too large for this node's disk",
+            Self::Stopped => "ERR the store has stopped on this node; see status there",
         }
     }
 }

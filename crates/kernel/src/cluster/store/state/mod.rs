@@ -83,7 +83,11 @@ impl State {
                 self.admit(Entry { stamp, ..entry }, clients, out)
             }
             None if part.is_last => {
-                Reply::new(Protocol::Resp2, out).error(&Refusal::Interrupted);
+                let refusal = match part.exceeds(stamp.quota) {
+                    true => Refusal::Other("OOM the command is larger than a quarter of 'maxmemory'"),
+                    false => Refusal::Interrupted,
+                };
+                Reply::new(Protocol::Resp2, out).error(&refusal);
                 Ok(Executed {
                     commands: 1,
                     refused: 1,
