@@ -42,6 +42,13 @@ pub const ROWS: Rows = &[command(
             look(snapshots),
         ),
         action(
+            "clocks",
+            "show how far each voter's wall clock is from the store's clock",
+            &[],
+            LOOK,
+            look(clocks),
+        ),
+        action(
             "found",
             "start a new cluster on this node, whose disk must be empty",
             &[],
@@ -252,6 +259,24 @@ fn snapshots(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), F
         if let FlowView::Snapshot(done, all) = peer.flow {
             table.row(&[peer.member.node.0.into(), done.into(), all.into()]);
         }
+    }
+    Ok(())
+}
+
+fn clocks(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
+    let mut table = report.table("clocks", &["node", "skew_ns", "direction"]);
+    let Ok(running) = around.get::<Database>().running() else {
+        return Ok(());
+    };
+    for voter in running.replica.raft.members().voters() {
+        let skew_ms = running.clock.skew_ms(voter.node);
+        let direction = skew_ms.map(|skew| match skew {
+            ..0 => "behind",
+            0 => "none",
+            1.. => "ahead",
+        });
+        let skew = skew_ms.map(|skew| Duration::from_millis(skew.unsigned_abs()));
+        table.row(&[voter.node.0.into(), skew.into(), direction.into()]);
     }
     Ok(())
 }

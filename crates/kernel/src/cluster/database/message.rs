@@ -1,6 +1,8 @@
 //! What nodes tell each other about the data, and labels of entries.
 
+use super::clock::ClockReading;
 use super::orders::Order;
+use crate::base::time::Instant;
 use crate::cluster::raft::{Index, Member, Reader, Unreadable, Writer};
 use alloc::vec::Vec;
 
@@ -32,6 +34,9 @@ pub enum Message<'a> {
     Overview(&'a [u8]),
     /// A bundle of messages about shards.
     Shards(&'a [u8]),
+    /// Carries the sender's monotonic time, which the reply echoes.
+    ClockRequest(Instant),
+    ClockReply(Instant, ClockReading),
 }
 
 /// Who is there, so that an empty disk can be given a place in the cluster.
@@ -60,6 +65,8 @@ impl<'a> Message<'a> {
             Self::Outcome { number, refusal } => out.u8(6).u64(*number).bytes(refusal),
             Self::Overview(peers) => out.u8(7).bytes(peers),
             Self::Shards(bundle) => out.u8(8).bytes(bundle),
+            Self::ClockRequest(sent) => out.u8(9).u64(sent.as_nanos()),
+            Self::ClockReply(sent, reading) => reading.emit(out.u8(10).u64(sent.as_nanos())),
         };
     }
 
@@ -89,6 +96,8 @@ impl<'a> Message<'a> {
             },
             7 => Self::Overview(reader.rest()),
             8 => Self::Shards(reader.rest()),
+            9 => Self::ClockRequest(Instant::from_nanos(reader.u64()?)),
+            10 => Self::ClockReply(Instant::from_nanos(reader.u64()?), ClockReading::parse(&mut reader)?),
             _ => return Err(Unreadable::Malformed),
         };
         reader.end()?;
@@ -166,7 +175,7 @@ mod tests {
         }
         bytes[0] = VERSION + 1;
         assert_eq!(Message::parse(&bytes), Err(Unreadable::Newer(2)));
-        assert_eq!(Message::parse(&[1, 9]), Err(Unreadable::Malformed));
+        assert_eq!(Message::parse(&[1, 99]), Err(Unreadable::Malformed));
     }
 
     #[test]

@@ -9,6 +9,7 @@
 
 mod absence;
 mod backup;
+mod clock;
 mod commands;
 mod credential;
 mod dtxn;
@@ -192,7 +193,9 @@ enum Stage {
 /// What the sessions learn of this node.
 struct Facts {
     now: Instant,
+    /// The store's clock, and this node's wall clock.
     now_ms: u64,
+    wall_ms: Option<u64>,
     number: u8,
     /// Of the store in the cluster's network.
     address: Option<SocketAddr>,

@@ -3,6 +3,7 @@
 mod receiving;
 
 use super::Facts;
+use super::clock::{LocalView, StoreClock};
 use super::credential::Credential;
 use super::founding::Founding;
 use super::message::{Introduction, LABEL_BYTES, Message};
@@ -17,7 +18,7 @@ use super::tracks::Tracks;
 use super::watch::Watches;
 use super::writes::{Lead, NOBODY, Writes};
 use crate::base::disk::SECTOR_BYTES;
-use crate::base::measurement::Value::{Count, Level};
+use crate::base::measurement::Value::{Count, Lasts, Level};
 use crate::base::measurement::{Visit, hand_out};
 use crate::base::pause::Pause;
 use crate::base::prng::Prng;
@@ -30,6 +31,7 @@ use crate::cluster::raft::{
 use crate::cluster::store::clients::Clients;
 use crate::cluster::store::entry::{self, Stamp};
 use crate::cluster::store::session::Failure;
+use crate::cluster::store::sharding::{FIRST, ShardId};
 use crate::cluster::transport::{Channel, PeerState};
 use crate::net::stream::Streams;
 use crate::storage::log::Log;
@@ -43,6 +45,8 @@ const MEMORY_PART: u64 = 8;
 /// And so much of the log's area on the disk: two snapshots and the entries behind them have to fit.
 const AREA_PART: u64 = 4;
 const EXPIRE_PERIOD: Duration = Duration::from_millis(100);
+/// How much of the store's time a restart may lose if the wall clocks are behind it.
+const CLOCK_CHECKPOINT_MS: u64 = 5000;
 /// Rounds of a tick, in which clients go on that were answered.
 const ROUNDS: usize = 4;
 
@@ -54,6 +58,7 @@ pub struct Running {
     pub orders: Orders,
     pub tracks: Tracks,
     pub sharding: Sharding,
+    pub clock: StoreClock,
     reads: Reads,
     /// What the leader has told of the members.
     overview: Option<Overview>,
@@ -106,6 +111,7 @@ impl Running {
             watches: Watches::default(),
             orders: Orders::default(),
             tracks: Tracks::default(),
+            clock: StoreClock::default(),
             reads: Reads::default(),
             overview: None,
             guests: BTreeMap::new(),
@@ -143,7 +149,7 @@ impl Running {
             self.apply(facts, (server, clients), spans);
             self.answer_reads(facts, (server, clients), spans);
             self.sharding.step(
-                (facts, log.durable()),
+                (facts, log.durable(), self.clock.is_usable(facts.now)),
                 &mut self.replica,
                 (server, clients),
                 spans,
@@ -165,6 +171,7 @@ impl Running {
         cluster: &mut Cluster,
     ) {
         self.persist(facts.now, log, credential);
+        self.poll_clocks(facts.now, cluster);
         self.sharding.send(cluster);
         let raft = &mut self.replica.raft;
         let mut bytes = Vec::new();
@@ -185,6 +192,59 @@ impl Running {
                 introduce(introduction, node, cluster);
             }
         }
+    }
+
+    /// All replicas on this node.
+    pub fn replicas(&self) -> impl Iterator<Item = (ShardId, &Replica)> {
+        let others = self.sharding.shards.iter().flat_map(|it| it.replicas());
+        core::iter::once((FIRST, &self.replica)).chain(others)
+    }
+
+    /// Can requests be executed? Otherwise they wait.
+    fn is_serving(&self, now: Instant) -> bool {
+        self.replica.trouble.is_none() && self.clock.is_usable(now)
+    }
+
+    fn update_clock(&mut self, facts: &mut Facts) {
+        let raft = &self.replica.raft;
+        let committed = self.replicas().map(|(_, it)| it.state.clock_ms());
+        let local = LocalView {
+            node: raft.me().node,
+            members: raft.members(),
+            has_leader: raft.leader_node().is_some(),
+            wall_ms: facts.wall_ms,
+            committed_ms: committed.max().unwrap_or(0),
+        };
+        self.clock.update(facts.now, &local);
+        facts.now_ms = self.clock.now_ms(facts.now);
+    }
+
+    /// `None` if there is nobody to ask.
+    fn next_clock_poll(&self) -> Option<Instant> {
+        (self.replica.raft.members().seats().len() > 1).then(|| self.clock.next_poll())
+    }
+
+    fn poll_clocks(&mut self, now: Instant, cluster: &mut Cluster) {
+        if self.next_clock_poll().is_none_or(|at| now < at) {
+            return;
+        }
+        self.clock.on_polled(now);
+        let (raft, mut request) = (&self.replica.raft, Vec::new());
+        Message::ClockRequest(now).emit(&mut request);
+        for voter in raft.members().voters().filter(|it| *it != raft.me()) {
+            // Polls are repeated.
+            let _ = cluster.send(voter.node.0, Channel::Store, &request);
+        }
+    }
+
+    /// When the leader writes an entry without commands: to delete expired keys, or to persist the time.
+    fn next_expiry(&self) -> Option<u64> {
+        let state = &self.replica.state;
+        let expiry = state.next_expiry();
+        let may_have_ttls = expiry.is_some() || state.is_split();
+        let checkpoint = (may_have_ttls && self.clock.needs_checkpoints())
+            .then(|| state.clock_ms() + CLOCK_CHECKPOINT_MS);
+        expiry.into_iter().chain(checkpoint).min()
     }
 
     /// Writes records, and a snapshot when the log is half full. Gives up what that replaces.
@@ -275,6 +335,11 @@ impl Running {
             let help = "Number of the leading node; 0 if there is none.";
             hand_out(&[], visit, &[("raft_leader", help, Level(leader))]);
         }
+        if let Some(skew_ms) = self.clock.own_skew_ms() {
+            let help = "Difference between this node's wall clock and the store's clock.";
+            let skew = Lasts(Duration::from_millis(skew_ms.unsigned_abs()));
+            hand_out(&[], visit, &[("store_clock_skew", help, skew)]);
+        }
         raft.view().counters.visit(&[], visit);
         if let Some(shards) = &self.sharding.shards {
             shards.view().counters.visit(&[], visit);
@@ -288,17 +353,15 @@ impl Running {
     }
 
     pub fn next_deadline(&self, facts: &Facts, now: Instant) -> Option<Instant> {
-        let expiry = self
-            .replica
-            .state
-            .next_expiry()
+        let expiry = self.next_expiry()
             .filter(|_| self.is_leader());
         let expiry = expiry.map(|at| {
             let wait = Duration::from_millis(at.saturating_sub(facts.now_ms));
             self.expiring_until.max(facts.now + wait)
         });
-        let has_leader = self.replica.raft.leader_node().is_some();
+        let has_leader = self.replica.raft.leader_node().is_some() && self.is_serving(facts.now);
         let deadlines = [
+            self.next_clock_poll(),
             expiry,
             self.replica.next_deadline(now),
             Some(self.founding.next_deadline()),
@@ -346,6 +409,9 @@ impl Running {
 
     /// Brings writes and reads to whoever leads.
     fn ask_leader(&mut self, facts: &Facts, cluster: &mut Cluster, spans: &mut Spans) {
+        if !self.is_serving(facts.now) {
+            return;
+        }
         let (raft, prng) = (&mut self.replica.raft, &mut self.prng);
         let Some(node) = raft.leader_node() else {
             return;
@@ -422,8 +488,7 @@ impl Running {
         (server, clients): (&mut Server, &mut Clients),
         spans: &mut Spans,
     ) {
-        // What it could not execute is missing in its data, too.
-        if self.replica.trouble.is_some() {
+        if !self.is_serving(facts.now) {
             return;
         }
         let raft = &self.replica.raft;
@@ -439,7 +504,7 @@ impl Running {
 
     /// A leader has expired keys deleted; nobody sees them any more, but they take memory.
     fn expire(&mut self, facts: &Facts) {
-        let next = self.replica.state.next_expiry();
+        let next = self.next_expiry();
         let is_due = next.is_some_and(|at| at <= facts.now_ms) && facts.now >= self.expiring_until;
         if is_due && self.is_leader() {
             self.expiring_until = facts.now + EXPIRE_PERIOD;

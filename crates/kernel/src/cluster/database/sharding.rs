@@ -43,7 +43,7 @@ impl Sharding {
 
     pub fn step(
         &mut self,
-        (facts, durable): (&Facts, Durable),
+        (facts, durable, is_clock_usable): (&Facts, Durable, bool),
         first: &mut Replica,
         (server, clients): (&mut Server, &mut Clients),
         spans: &mut Spans,
@@ -57,6 +57,7 @@ impl Sharding {
             Moment {
                 now,
                 now_ms,
+ is_clock_usable,
                 durable,
             },
             first,

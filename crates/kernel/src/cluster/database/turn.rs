@@ -60,6 +60,7 @@ impl Database {
             facts: Facts {
                 now: Instant::ZERO,
                 now_ms: 0,
+ wall_ms: None,
                 // A machine that stands alone is the first node.
                 number: node.unwrap_or(1),
                 address: None,
@@ -197,7 +198,7 @@ impl Database {
                     // Where nobody else can lead there is nothing to hand over.
                     let _ = running.replica.raft.hand_over(now, None);
                 }
-                running.receive(&self.facts, cluster, &mut around.spans);
+                running.receive(&mut self.facts, cluster, &mut around.spans);
                 self.server.hear(now, denied, streams, &mut self.clients);
                 let clients = (&mut self.server, &mut self.clients);
                 let spans = &mut around.spans;
@@ -219,8 +220,7 @@ impl Subsystem for Database {
             running.on_pause(pause);
         }
         self.maybe_take_memory(around);
-        // Before the clock is set, the time since the boot has to do.
-        self.facts.now_ms = clock.map_or(now.as_nanos(), |time| time.as_nanos()) / 1_000_000;
+        self.facts.wall_ms = clock.map(|time| time.as_nanos() / 1_000_000);
         around.with(|storage: &mut Storage, around| {
             let mut log = storage.step_log(&LOG, now, &mut |lsn, record| self.learn(lsn, record));
             self.mind_disk(log.as_deref_mut(), around);

@@ -65,7 +65,7 @@ pub(super) fn parse_part(bytes: &[u8]) -> Result<(Stamp, Option<Part<'_>>), BadE
 /// What the leader adds when it puts an entry into the log, so that all nodes decide the same.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Stamp {
-    /// The wall clock, in milliseconds since 1970.
+    /// The store's clock, in milliseconds since 1970.
     pub now_ms: u64,
     /// Fresh for each entry; decides what `SPOP` and its like choose.
     pub seed: u64,

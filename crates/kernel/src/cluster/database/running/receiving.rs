@@ -16,8 +16,9 @@ use alloc::vec::Vec;
 
 impl Running {
     /// Takes what other nodes have sent.
-    pub fn receive(&mut self, facts: &Facts, cluster: &mut Cluster, spans: &mut Spans) {
-        let (now, raft, prng) = (facts.now, &mut self.replica.raft, &mut self.prng);
+    pub fn receive(&mut self, facts: &mut Facts, cluster: &mut Cluster, spans: &mut Spans) {
+        self.update_clock(facts);
+        let (now, raft) = (facts.now, &mut self.replica.raft);
         if let Some(transport) = cluster.transport() {
             raft.measure(|node| transport.round_trip(node.0));
             if let Some(shards) = &mut self.sharding.shards {
@@ -31,8 +32,20 @@ impl Running {
         let mut reply = Vec::new();
         while let Some((from, message)) = cluster.take(Channel::Store) {
             let node = NodeId(from);
+            let is_serving = self.is_serving(now);
+            let (raft, prng) = (&mut self.replica.raft, &mut self.prng);
             match Message::parse(message) {
+                Ok(Message::ClockRequest(sent)) => {
+                    Message::ClockReply(sent, self.clock.reading()).emit(&mut reply);
+                    // Polls are repeated.
+                    let _ = cluster.send(from, Channel::Store, &reply);
+                }
+                Ok(Message::ClockReply(sent, reading)) => {
+                    self.clock.on_reply(now, node, sent, reading);
+                    self.update_clock(facts);
+                }
                 // Whoever sent it sends it again when it does not come back as an entry.
+                Ok(Message::Write(_)) if !is_serving => {}
                 Ok(Message::Write(entry)) => {
                     let entry = entry.to_vec();
                     let cause = cause_of(from, &entry, cluster);
@@ -89,6 +102,7 @@ impl Running {
         while let Some(entry) = cluster.traces().and_then(Traces::next_entry) {
             self.tracks.on_coming(now, entry);
         }
+        let raft = &self.replica.raft;
         let applied = raft.applied();
         self.guests.retain(|node, (ticket, number)| {
             let state = raft.read_state(*ticket);

@@ -113,8 +113,9 @@ pub struct Setup {
 #[derive(Clone, Copy)]
 pub struct Moment {
     pub now: Instant,
-    /// The wall clock, which only expires keys.
+    /// The store's clock, which only expires keys. Calls wait while it is not usable.
     pub now_ms: u64,
+    pub is_clock_usable: bool,
     pub durable: Durable,
 }
 
@@ -343,7 +344,7 @@ impl Shards {
             self.deliver_own(now);
             self.run_tasks();
             self.link.hub().send_calls(&mut self.post);
-            if self.deliver_own(now) || round == 0 {
+            if (self.deliver_own(now) || round == 0) && moment.is_clock_usable {
                 self.serve(moment, first);
             }
             if self.post.own.is_empty() {

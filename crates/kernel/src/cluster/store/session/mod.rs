@@ -38,7 +38,7 @@ use subscriptions::Subscriptions;
 pub struct Node<'a> {
     pub state: &'a State,
     pub now: Instant,
-    /// The wall clock, in milliseconds since 1970.
+    /// The store's clock, in milliseconds since 1970.
     pub now_ms: u64,
     /// What clients have to say first, if anything.
     pub password: Option<&'a Token>,

@@ -197,6 +197,11 @@ impl State {
         (data + self.parts.bytes() + incoming) as u64
     }
 
+    /// The latest time of an entry.
+    pub const fn clock_ms(&self) -> u64 {
+        self.clock
+    }
+
     pub fn keys(&self) -> usize {
         self.databases.iter().map(Keyspace::len).sum()
     }
