@@ -191,7 +191,11 @@ fn report_and_end(reason: fmt::Arguments<'_>, scene: &Scene<'_>) -> ! {
     } else {
         let when = (clock::now(), rtc::read_own(None));
         let core = core_local::index();
-        let kept = relic::take();
+        let kept = relic::take().and_then(|memory| {
+            let (rest, record) = memory.split_last_chunk_mut()?;
+            *record = boot::CRASH_GUARD.save();
+            Some(rest)
+        });
         let kept = kept.map(|memory| last_panic::Writer::begin(memory, when, core, reason));
         let _ = report(&mut line, reason, scene);
         let _ = writeln!(line, "{end}");

@@ -34,4 +34,4 @@ pub use machine::{Settings, SimMachine};
 pub use screen::TextScreen;
 pub use tpm::{SimTpm, TpmSettings};
 pub use wire::Wire;
-pub use world::World;
+pub use world::{InjectedPanic, World};

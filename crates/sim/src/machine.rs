@@ -19,6 +19,7 @@ use rayos_kernel::base::log::Log;
 use rayos_kernel::base::machine::{
     BootView, DebugAction, PowerAction, SelfTest, SelfTestError, SelfTestView,
 };
+use rayos_kernel::base::crash_guard::CrashGuard;
 use rayos_kernel::base::network_port::NetworkPort;
 use rayos_kernel::base::prng::Prng;
 use rayos_kernel::base::sensors::Sensors;
@@ -47,6 +48,8 @@ pub struct Settings {
     pub command_line: String,
     /// What the real-time clock shows at boot; `None` for a machine without one.
     pub rtc: Option<WallTime>,
+    /// May panic, to crash the kernel while it applies an entry.
+    pub failpoint: Option<fn(&[u8])>,
     /// Columns of the screen; `None` for a machine without one.
     pub screen_columns: Option<u16>,
     /// A network port on each.
@@ -65,6 +68,7 @@ impl Default for Settings {
             memory_bytes: 128 << 20,
             command_line: "shell=framed".to_string(),
             rtc: Some(WallTime::EARLIEST),
+            failpoint: None,
             screen_columns: None,
             segments: Vec::new(),
             tpm: None,
@@ -74,7 +78,8 @@ impl Default for Settings {
 }
 
 pub struct SimMachine {
-    settings: Settings,
+    /// Changes take effect at the next boot.
+    pub settings: Settings,
     now: Instant,
     /// The same for those on other cores.
     shown: Arc<AtomicU64>,
@@ -88,6 +93,7 @@ pub struct SimMachine {
     workers: Workers,
     log: Box<Log>,
     trace: Box<Trace>,
+    crash_guard: &'static CrashGuard,
     boot: BootView,
     inputs: BootInputs,
     /// What the kernel did to the machine, in order.
@@ -122,6 +128,7 @@ impl SimMachine {
             workers: Workers::new(settings.cores),
             log: Box::new(Log::new()),
             trace: Box::new(Trace::new()),
+ crash_guard: Box::leak(Box::new(CrashGuard::new(settings.failpoint))),
             boot,
             inputs,
             power_actions: Vec::new(),
@@ -280,6 +287,10 @@ impl Machine for SimMachine {
 
     fn log(&self) -> &Log {
         &self.log
+    }
+
+    fn crash_guard(&self) -> &'static CrashGuard {
+        self.crash_guard
     }
 
     fn trace(&self) -> &Trace {

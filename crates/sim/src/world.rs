@@ -5,9 +5,14 @@ use crate::machine::{Settings, SimMachine};
 use crate::wire::Wire;
 use rayos_kernel::base::time::{Duration, Instant};
 use rayos_kernel::kernel::Kernel;
+use rayos_kernel::subsystem::Machine;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
 /// What one tick costs, so that time passes even for a kernel that never sleeps.
 const TICK_TIME: Duration = Duration::from_micros(1);
+
+/// What a failpoint unwinds with. The node reboots, whereas any other panic fails the test.
+pub struct InjectedPanic;
 
 pub struct World {
     now: Instant,
@@ -20,6 +25,7 @@ struct Node {
     deadline: Option<Instant>,
     is_off: bool,
     paused_until: Instant,
+    panics: usize,
 }
 
 impl World {
@@ -34,6 +40,7 @@ impl World {
             deadline: Some(Instant::ZERO),
             is_off: false,
             paused_until: Instant::ZERO,
+panics: 0,
         });
         Self {
             now: Instant::ZERO,
@@ -93,6 +100,18 @@ impl World {
         node.deadline = Some(now);
     }
 
+    fn reboot_after_panic(&mut self, node: usize) {
+        self.nodes[node].panics += 1;
+        let record = self.machine(node).crash_guard().save();
+        self.restart(node);
+        self.machine(node).crash_guard().load(&record);
+    }
+
+    /// How often a failpoint has crashed the node.
+    pub fn panics(&self, node: usize) -> usize {
+        self.nodes[node].panics
+    }
+
     /// Runs for a span of simulated time.
     pub fn run_for(&mut self, span: Duration) {
         let end = self.now + span;
@@ -133,7 +152,11 @@ impl World {
         self.move_clock(now);
         for index in due {
             let node = &mut self.nodes[index];
-            node.deadline = node.kernel.tick();
+            match catch_unwind(AssertUnwindSafe(|| node.kernel.tick())) {
+                Ok(deadline) => node.deadline = deadline,
+                Err(panic) if panic.is::<InjectedPanic>() => self.reboot_after_panic(index),
+                Err(panic) => resume_unwind(panic),
+            }
         }
         self.move_clock(self.now + TICK_TIME);
         true

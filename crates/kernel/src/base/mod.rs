@@ -16,6 +16,7 @@ pub mod closest;
 pub mod config;
 pub mod console;
 pub mod contention;
+pub mod crash_guard;
 pub mod crc32;
 pub mod crc32c;
 pub mod digest;

@@ -1,10 +1,11 @@
 //! Implements the trait `Machine` for bare metal, with `arch` and `drivers`.
 
-use super::notes::{LOG, TRACE, note};
+use super::notes::{CRASH_GUARD, LOG, TRACE, note};
 use super::screen::{self, ScreenHandle};
 use super::{cloud, power, power_button};
 use crate::arch::view::{CoreView, CpuView, InterruptsView};
 use crate::arch::{apic, clock, core_local, cpu, interrupts};
+use crate::base::crash_guard::CrashGuard;
 use crate::base::boot_inputs::{BootInputs, Measured};
 use crate::base::buffer::Buffer;
 use crate::base::console::Console;
@@ -208,6 +209,10 @@ impl Machine for Metal {
 
     fn log(&self) -> &Log {
         &LOG
+    }
+
+    fn crash_guard(&self) -> &'static CrashGuard {
+        &CRASH_GUARD
     }
 
     fn trace(&self) -> &Trace {

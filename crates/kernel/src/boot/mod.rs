@@ -36,7 +36,7 @@ mod tpm;
 #[cfg(target_os = "none")]
 mod watchdog;
 #[cfg(target_os = "none")]
-pub use notes::{LOG, TRACE};
+pub use notes::{CRASH_GUARD, LOG, TRACE};
 #[cfg(target_os = "none")]
 pub use power::reboot;
 #[cfg(target_os = "none")]

@@ -1,6 +1,7 @@
 //! The log and the trace ring, and the list of missing devices.
 
 use crate::arch::clock;
+use crate::base::crash_guard::CrashGuard;
 use crate::base::fixed::Vec;
 use crate::base::log::{Level, Log};
 use crate::base::trace::Trace;
@@ -8,6 +9,7 @@ use crate::base::trace::Trace;
 /// The log and the trace ring of this machine.
 pub static LOG: Log = Log::new();
 pub static TRACE: Trace = Trace::new();
+pub static CRASH_GUARD: CrashGuard = CrashGuard::new(None);
 
 /// What is missing, each with the reason; `status` shows it.
 pub(super) type Missing = Vec<(&'static str, &'static str), 16>;

@@ -4,7 +4,7 @@ use super::description::{BootError, Description};
 use super::firmware_log::{self, FirmwareLog};
 use super::interrupt_lines::route;
 use super::machine::Metal;
-use super::notes::{LOG, Missing, TRACE, log, note};
+use super::notes::{CRASH_GUARD, LOG, Missing, TRACE, log, note};
 use super::{control, cores, devices, loader, power, pvh, screen, tpm, watchdog};
 use crate::arch::{
     apic, clock, context, core_local, cpu, gdt, interrupts, io_apic, pic, translations, traps,
@@ -220,6 +220,9 @@ fn read_firmware_log(description: &mut Description, acpi: Option<&Acpi>) -> Firm
 fn take_last_panic() -> Option<LastPanic> {
     let memory = relic::take()?;
     let last = LastPanic::read(memory);
+    if let Some(record) = memory.last_chunk() {
+        CRASH_GUARD.load(record);
+    }
     memory.fill(0);
     relic::give_back(memory);
     last

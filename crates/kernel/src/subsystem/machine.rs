@@ -1,6 +1,7 @@
 //! The machine as subsystems see it: bare metal, or a simulated one.
 
 use crate::arch::view::{CpuView, InterruptsView};
+use crate::base::crash_guard::CrashGuard;
 use crate::base::boot_inputs::BootInputs;
 use crate::base::buffer::Buffer;
 use crate::base::console::Console;
@@ -68,6 +69,7 @@ pub trait Machine: Any {
     /// Gives keys to the console that they are typed at, and all other input to `other`.
     fn route_input(&mut self, _other: &mut dyn FnMut(&InputEvent)) {}
     fn log(&self) -> &Log;
+    fn crash_guard(&self) -> &'static CrashGuard;
     fn trace(&self) -> &Trace;
     fn boot(&self) -> &BootView;
     /// What was booted, for measuring.

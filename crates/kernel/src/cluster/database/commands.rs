@@ -6,12 +6,15 @@ use super::overview::answers;
 use crate::base::report::{Report, Value};
 use crate::base::time::Duration;
 use crate::cluster::raft::{FlowView, NodeId, Part, Reason, RoleView};
+use crate::cluster::store::sharding::{FIRST, ShardId};
 use crate::subsystem::*;
 
 const NODE: Word = Word::Number {
     least: 1,
     most: 254,
 };
+const ENTRY: Word = Word::Number { least: 1, most: u64::MAX };
+const SHARD: Word = Word::Number { least: 0, most: ShardId::MAX as u64 };
 
 pub const ROWS: Rows = &[command(
     Group::Cluster,
@@ -68,6 +71,13 @@ pub const ROWS: Rows = &[command(
             &[required("NODE", NODE)],
             ADMINISTER,
             change(remove),
+        ),
+        action(
+            "skip",
+            "discard, on all nodes, an entry that has crashed this leader twice",
+            &[required("ENTRY", ENTRY), optional("SHARD", SHARD)],
+            ADMINISTER,
+            change(skip),
         ),
     ],
 )];
@@ -320,6 +330,19 @@ fn remove(call: &Call<'_>, _: &mut Around, _: &mut Report) -> Result<Then, Failu
         cx.say(format_args!("the node is being removed; see raft nodes"));
         Ok(())
     }))
+}
+
+fn skip(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
+    let index = call.number(0).unwrap_or_default();
+    let running = around.get_mut::<Database>().running_mut()?;
+    let replica = match call.number(1).map_or(FIRST, |shard| shard as ShardId) {
+        FIRST => Some(&mut running.replica),
+        shard => running.sharding.shards.as_mut().and_then(|it| it.replica_mut(shard)),
+    };
+    let replica = replica.ok_or("this node has no replica of that shard; see shard list")?;
+    replica.propose_skip(index)?;
+    report.text("").line(format_args!("proposed to skip entry {index}; see status"));
+    Ok(Then::Done)
 }
 
 /// Has the leader begin with it.

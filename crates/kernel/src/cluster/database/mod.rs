@@ -34,15 +34,17 @@ mod writes;
 
 pub use kv::{ask, request};
 pub use message::Label;
-pub use replica::Replica;
+pub use replica::{Replica, Trouble};
 pub use turn::ENTRY;
 
 use super::raft::{RoleView, Unreadable};
 use super::store::clients::Clients;
 use super::store::session::Node;
+use super::store::sharding::ShardId;
 use super::store::state::State;
 use super::store::state::value::{Hash, Stored};
 use super::transport::CLUSTER_GUESTS_MAX;
+use crate::base::crash_guard::CrashGuard;
 use crate::base::fixed;
 use crate::base::pause::PauseCursor;
 use crate::base::prng::Prng;
@@ -88,6 +90,8 @@ pub struct Database {
     /// When this node's address is looked up again.
     address_due: Instant,
     is_leaving: bool,
+    /// The stopped replicas that the log has reported.
+    logged_stops: Vec<(ShardId, Trouble)>,
     pause_cursor: PauseCursor,
     prng: Prng,
 }
@@ -140,12 +144,19 @@ impl Database {
             return Some("this node was removed from the cluster; see raft status");
         }
         let is_stuck = !replica.raft.is_empty() && replica.raft.leader_node().is_none();
-        match replica.trouble {
-            Some(_) => Some("it differs from the other nodes'; see raft status"),
-            None => is_stuck
+        is_stuck
                 .then_some("too few nodes can reach each other; see cluster peers")
-                .or_else(|| sharding.shards.as_ref()?.problem()),
-        }
+                .or_else(|| sharding.shards.as_ref()?.problem())
+    }
+
+    /// The replicas on this node that apply no more entries, and why.
+    pub fn stopped_replicas(&self) -> impl Iterator<Item = (ShardId, Trouble)> {
+        let running = match &self.stage {
+            Stage::Running(running) => Some(running),
+            _ => None,
+        };
+        let replicas = running.into_iter().flat_map(|it| it.replicas());
+        replicas.filter_map(|(shard, replica)| Some((shard, replica.trouble?)))
     }
 
     /// For what needs all data on this node.
@@ -196,6 +207,7 @@ struct Facts {
     /// The store's clock, and this node's wall clock.
     now_ms: u64,
     wall_ms: Option<u64>,
+    crash_guard: &'static CrashGuard,
     number: u8,
     /// Of the store in the cluster's network.
     address: Option<SocketAddr>,

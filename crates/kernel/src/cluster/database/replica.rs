@@ -1,23 +1,33 @@
 //! This node's copy of the data, and its part in the agreement on it.
+//!
+//! A replica stops at an entry that has crashed the kernel twice, but still votes and stores entries. An operator's
+//! decision to skip that entry is itself an entry, so every replica skips it, or stops if it has applied it already.
 
 use super::backup::Backup;
 
 use super::message::Label;
 use super::origins::Origins;
-use crate::base::time::Instant;
+use crate::base::crash_guard::CrashGuard;
+use crate::base::time::{Duration, Instant};
 use crate::cluster::raft::{
-    Committed, Content, Raft, Snapshot, SnapshotDraft, SnapshotReader, Unreadable,
+    Committed, Content, Index, Raft, Snapshot, SnapshotDraft, SnapshotReader, Unreadable,
 };
 use crate::cluster::store::clients::Clients;
 use crate::cluster::store::entry::{self, BadEntry};
 use crate::cluster::store::sharding::Answer;
 use crate::cluster::store::state::{Executed, Restore, RestoreError, State};
+use crate::subsystem::Failure;
+use alloc::collections::BTreeSet;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::fmt;
 
 /// A step writes so much of a snapshot, so that clients hardly notice.
 const SNAPSHOT_STEP_BYTES: usize = 64 * 1024;
+/// Starts a skip entry, in the position of a label's version, so that older kernels stop there. An index follows.
+const SKIP: u8 = 2;
+/// If all replicas have stopped, one of them has to lead for long enough to take `raft skip`.
+const STEP_DOWN_PERIOD: Duration = Duration::from_secs(60);
 
 pub struct Replica {
     pub raft: Raft,
@@ -31,6 +41,11 @@ pub struct Replica {
     pub backup: Option<Backup>,
     /// Why it goes on with nothing that was agreed on.
     pub trouble: Option<Trouble>,
+    crash_guard: &'static CrashGuard,
+    /// The targets of skip entries that are committed but not yet applied, and how far the log was searched for them.
+    skips: BTreeSet<Index>,
+    scanned: Index,
+    step_down_at: Instant,
 }
 
 /// An entry of the log that this node cannot execute: it would differ from the others.
@@ -39,6 +54,10 @@ pub enum Trouble {
     Label(Unreadable),
     Entry(BadEntry),
     Snapshot(RestoreError),
+    EntryCrashed(Index),
+    SnapshotCrashed(Index),
+    /// It has applied an entry that the others skip.
+    Diverged(Index),
 }
 
 /// What was agreed on, as the clients of this node see it.
@@ -48,7 +67,7 @@ pub enum Step {
 }
 
 impl Replica {
-    pub fn new(raft: Raft) -> Self {
+    pub fn new(raft: Raft, crash_guard: &'static CrashGuard) -> Self {
         Self {
             raft,
             state: State::default(),
@@ -57,6 +76,7 @@ impl Replica {
             answers: Vec::new(),
             backup: None,
             trouble: None,
+crash_guard, skips: BTreeSet::new(), scanned: 0, step_down_at: Instant::ZERO,
         }
     }
 
@@ -70,15 +90,76 @@ impl Replica {
         clients: &mut Clients,
         replies: impl FnOnce(&Label) -> Option<&'a mut Vec<u8>>,
     ) -> Option<Step> {
+        self.scan_for_skips();
         if self.trouble.is_some() {
             return None;
         }
-        let step = match self.raft.next_committed()? {
-            Committed::Entry(_, Content::Data(data)) => self.execute(&data, clients, replies),
+        let committed = self.raft.next_committed()?;
+        let (guard, index) = (self.crash_guard, self.raft.applied());
+        // The identity tells shards and disks apart.
+        let id = self.raft.me().identity.reverse_bits() ^ index;
+        let step = match committed {
+            Committed::Entry(_, Content::Data(data)) => match skip_target(&data) {
+                Some(target) if self.skips.remove(&target) => Ok(Step::Nothing),
+                Some(target) => Err(Trouble::Diverged(target)),
+                None if self.skips.contains(&index) => self.discard(&data),
+                None => guard
+                    .run(id, &data, || self.execute(&data, clients, replies))
+                    .unwrap_or_else(|| self.discard(&data).and(Err(Trouble::EntryCrashed(index)))),
+            },
             Committed::Entry(..) => Ok(Step::Nothing),
-            Committed::Snapshot(snapshot) => self.restore(&snapshot),
+            Committed::Snapshot(snapshot) => guard
+                .run(!id, &[], || self.restore(&snapshot))
+                .unwrap_or(Err(Trouble::SnapshotCrashed(index))),
         };
         step.map_err(|trouble| self.trouble = Some(trouble)).ok()
+    }
+
+    /// Looks ahead for skip entries, and resumes if one names the entry at which this replica has stopped.
+    fn scan_for_skips(&mut self) {
+        let applied = self.raft.applied();
+        self.scanned = self.scanned.max(applied);
+        while let Some(content) = self.raft.peek_committed(self.scanned + 1) {
+            self.scanned += 1;
+            if let Content::Data(data) = content
+                && let Some(target) = skip_target(data)
+            {
+                let resumed = self.trouble.take_if(|it| *it == Trouble::EntryCrashed(target));
+                if resumed.is_some() || target > applied {
+                    self.skips.insert(target);
+                }
+            }
+        }
+    }
+
+    /// Records only the label of an entry, so that retransmitted copies are not executed either.
+    fn discard(&mut self, data: &[u8]) -> Result<Step, Trouble> {
+        let (label, _) = Label::split(data).map_err(Trouble::Label)?;
+        self.origins.enter(&label);
+        Ok(Step::Nothing)
+    }
+
+    /// Proposes that all replicas skip the entry at which this one has stopped.
+    pub fn propose_skip(&mut self, index: Index) -> Result<(), Failure> {
+        self.scan_for_skips();
+        if self.trouble != Some(Trouble::EntryCrashed(index)) {
+            return Err("this node has not stopped at that entry; see status".into());
+        }
+        // An uncommitted entry might be the same proposal.
+        let view = self.raft.view();
+        if view.commit < view.last.index {
+            return Err("earlier entries are not committed yet; try again".into());
+        }
+        let entry = [&[SKIP][..], &index.to_le_bytes()].concat();
+        self.raft.propose(entry.into())?;
+        Ok(())
+    }
+
+    /// A stopped leader serves nobody, so it hands over to a replica that may be healthy.
+    pub fn step_down_if_stopped(&mut self, now: Instant) {
+        if self.trouble.is_some() && now >= self.step_down_at && self.raft.hand_over(now, None).is_ok() {
+            self.step_down_at = now + STEP_DOWN_PERIOD;
+        }
     }
 
     fn execute<'a>(
@@ -121,6 +202,8 @@ impl Replica {
         }
         self.state = restore.finish().map_err(Trouble::Snapshot)?;
         self.draft = None;
+        self.skips.clear();
+        self.scanned = snapshot.at.index;
         Ok(Step::Nothing)
     }
 
@@ -135,8 +218,9 @@ impl Replica {
 
     fn begin_snapshot(&mut self, now: Instant) {
         let latest = self.raft.view().snapshot.map_or(0, |it| it.at.index);
-        // A snapshot would hide for ever what this node could not execute.
-        if self.trouble.is_some() || self.raft.applied() == latest || self.raft.is_saving() {
+        // A snapshot would hide for ever what this node could not execute, or that it has skipped an entry.
+        let is_incomplete = self.trouble.is_some() || !self.skips.is_empty();
+        if is_incomplete || self.raft.applied() == latest || self.raft.is_saving() {
             return;
         }
         // The log cannot wait for a slow file.
@@ -184,6 +268,11 @@ impl Replica {
     }
 }
 
+fn skip_target(data: &[u8]) -> Option<Index> {
+    let index = data.strip_prefix(&[SKIP])?.try_into().ok()?;
+    Some(Index::from_le_bytes(index))
+}
+
 /// Reads what stands in front of the data.
 pub fn take_origins(reader: &mut SnapshotReader) -> Option<Vec<u8>> {
     let length = reader.take(4)?;
@@ -200,6 +289,9 @@ impl fmt::Display for Trouble {
             Self::Label(error) => write!(f, "an entry cannot be read: {error}"),
             Self::Entry(error) => write!(f, "an entry cannot be executed: {error}"),
             Self::Snapshot(error) => write!(f, "a snapshot cannot be read: {error}"),
+            Self::EntryCrashed(index) => write!(f, "entry {index} crashed this node twice; reboot to retry, or see raft skip"),
+            Self::SnapshotCrashed(index) => write!(f, "snapshot {index} crashed this node twice; reboot with more memory or a newer kernel"),
+            Self::Diverged(index) => write!(f, "this node applied entry {index}, which the others skip; reboot it"),
         }
     }
 }
@@ -231,7 +323,8 @@ mod tests {
             raft.persist(&mut |record| Some(log.append(record)));
             log.flush(log.last_lsn());
         }
-        Replica::new(raft)
+        static CRASH_GUARD: CrashGuard = CrashGuard::new(None);
+        Replica::new(raft, &CRASH_GUARD)
     }
 
     #[test]

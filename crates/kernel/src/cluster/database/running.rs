@@ -102,9 +102,10 @@ impl Running {
             buffer_bytes: facts.memory_bytes as usize / 32,
             calm: Duration::from_secs(5),
             absence: Duration::from_secs(60),
+crash_guard: facts.crash_guard,
         };
         Ok(Self {
-            replica: Replica::new(raft),
+            replica: Replica::new(raft, facts.crash_guard),
             sharding: Sharding::new(setup, recovered),
             founding: Founding::new(facts.founders, facts.is_alone, quota),
             writes: Writes::new(boot, settings.entry_bytes_max()),
@@ -131,6 +132,7 @@ impl Running {
         (cluster, spans): (&mut Cluster, &mut Spans),
     ) {
         self.give_up(facts.now, server, spans);
+        self.replica.step_down_if_stopped(facts.now);
         self.expire(facts);
         self.pass_orders(facts.now, cluster);
         for _ in 0..ROUNDS {
@@ -335,6 +337,9 @@ impl Running {
             let help = "Number of the leading node; 0 if there is none.";
             hand_out(&[], visit, &[("raft_leader", help, Level(leader))]);
         }
+        let stopped = self.replicas().filter(|(_, it)| it.trouble.is_some());
+        let (help, stopped) = ("Replicas on this node that apply no more entries.", Level(stopped.count() as u64));
+        hand_out(&[], visit, &[("store_replicas_stopped", help, stopped)]);
         if let Some(skew_ms) = self.clock.own_skew_ms() {
             let help = "Difference between this node's wall clock and the store's clock.";
             let skew = Lasts(Duration::from_millis(skew_ms.unsigned_abs()));

@@ -22,6 +22,7 @@ use crate::storage::Storage;
 use crate::storage::log::{Log, Lsn};
 use crate::subsystem::{Around, Entry, LogArea, Subsystem};
 use alloc::boxed::Box;
+use alloc::vec::Vec;
 
 /// Terms, votes, entries and snapshots.
 const LOG: LogArea = LogArea::large("raft", 16, 8);
@@ -61,6 +62,7 @@ impl Database {
                 now: Instant::ZERO,
                 now_ms: 0,
  wall_ms: None,
+crash_guard: around.machine.crash_guard(),
                 // A machine that stands alone is the first node.
                 number: node.unwrap_or(1),
                 address: None,
@@ -82,6 +84,7 @@ impl Database {
             is_listening: false,
             address_due: Instant::ZERO,
             is_leaving: false,
+logged_stops: Vec::new(),
             pause_cursor: PauseCursor::default(),
             prng: Prng::new(seed),
         }
@@ -153,6 +156,15 @@ impl Database {
                 Stage::Unreadable(error)
             }
         };
+    }
+
+    fn log_stops(&mut self, around: &Around) {
+        let stops: Vec<_> = self.stopped_replicas().collect();
+        for (shard, trouble) in stops.iter().filter(|it| !self.logged_stops.contains(it)) {
+            let text = format_args!("shard {shard} has stopped: {trouble}");
+            around.note(Level::Error, "store", text);
+        }
+        self.logged_stops = stops;
     }
 
     /// Listens as soon as commands are taken, too.
@@ -232,6 +244,7 @@ impl Subsystem for Database {
                 self.go_on(around, log, cluster);
             });
         });
+        self.log_stops(around);
         around
             .evidence
             .take_from(&mut self.clients.offenders.evidence);

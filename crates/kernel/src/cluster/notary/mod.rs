@@ -59,9 +59,18 @@ enum Stage {
     Running(Box<Running>),
     /// Its log means nothing to this kernel, which therefore leaves it as it is.
     Unreadable(Unreadable),
+    /// It has crashed the kernel twice, and stays off in this boot.
+    Crashed,
 }
 
+const CRASHED: &str = "the notary crashed this node twice and is off; reboot to retry";
+
 impl Notary {
+    /// Why the notary was not started.
+    pub fn problem(&self) -> Option<&'static str> {
+        matches!(self.stage, Stage::Crashed).then_some(CRASHED)
+    }
+
     /// Will it be known in a moment whether there is a ledger?
     fn is_starting(&self) -> bool {
         let has_key = !matches!(
@@ -99,6 +108,7 @@ impl Stage {
             (Self::Unreadable(error), _) => {
                 Failure::new(format_args!("the log cannot be read: {error}"))
             }
+            (Self::Crashed, _) => CRASHED.into(),
             (Self::Locked(reason), _) => {
                 Failure::new(format_args!("this node cannot sign: {}", reason.text))
             }

@@ -5,7 +5,7 @@ use super::heads::Heads;
 use super::record::Own;
 use super::running::Running;
 use super::sealing::{self, Secret};
-use super::{Notary, Stage};
+use super::{CRASHED, Notary, Stage};
 use crate::base::log::Level;
 use crate::base::measurement::{Value, Visit, hand_out};
 use crate::base::pause::PauseCursor;
@@ -29,6 +29,9 @@ use ed25519_dalek::SigningKey;
 const LOG: LogArea = LogArea::small("notary", 30, 2);
 /// A record holds a batch, a state and the signatures of a quorum.
 const _: () = assert!(BFT_BATCH_BYTES + 4096 <= LOG_SMALL_BATCH_BYTES);
+
+/// Signed batches cannot be skipped one by one, so the crash guard covers the notary as a whole.
+const CRASH_GUARD_ID: u64 = u64::from_le_bytes(*b"notary\0\0");
 
 pub const ENTRY: Entry = Entry {
     commands: &[
@@ -209,6 +212,17 @@ impl Notary {
         }
     }
 
+    fn step_ledger(&mut self, now: Instant, around: &mut Around) {
+        around.with(|storage: &mut Storage, around| {
+            let mut log = storage.step_log(&LOG, now, &mut |lsn, record| self.learn(lsn, record));
+            self.mind_disk(log.as_deref_mut(), around);
+            let Some(log) = log.filter(|log| log.is_open()) else {
+                return;
+            };
+            around.with(|cluster: &mut Cluster, around| self.go_on(now, log, cluster, around));
+        });
+    }
+
     fn go_on(&mut self, now: Instant, log: &mut Log, cluster: &mut Cluster, around: &mut Around) {
         if let Stage::Sealing(_, answer) | Stage::Unsealing(_, answer) = &self.stage
             && let Some(answer) = answer.take()
@@ -277,14 +291,17 @@ impl Subsystem for Notary {
             running.party.bft.on_pause(pause);
         }
         self.is_woken = false;
-        around.with(|storage: &mut Storage, around| {
-            let mut log = storage.step_log(&LOG, now, &mut |lsn, record| self.learn(lsn, record));
-            self.mind_disk(log.as_deref_mut(), around);
-            let Some(log) = log.filter(|log| log.is_open()) else {
-                return;
-            };
-            around.with(|cluster: &mut Cluster, around| self.go_on(now, log, cluster, around));
-        });
+        let (guard, step) = (around.machine.crash_guard(), || self.step_ledger(now, around));
+        if guard.run(CRASH_GUARD_ID, b"notary", step).is_none() {
+            // Storage waits until every log has been read.
+            around.with(|storage: &mut Storage, _| {
+                storage.step_log(&LOG, now, &mut |_, _| {});
+            });
+            if self.problem().is_none() {
+                self.stage = Stage::Crashed;
+                around.note(Level::Error, "notary", format_args!("{CRASHED}"));
+            }
+        }
     }
 
     fn next_deadline(&self, around: &Around) -> Option<Instant> {

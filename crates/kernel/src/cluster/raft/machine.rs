@@ -263,4 +263,10 @@ impl Raft {
         self.applied = index;
         Some(Committed::Entry(position, entry.content.clone()))
     }
+
+    /// A committed entry that is still in the log, whether it was applied or not.
+    pub fn peek_committed(&self, index: Index) -> Option<&Content> {
+        let entry = self.window.entry(index).filter(|_| index <= self.commit)?;
+        Some(&entry.content)
+    }
 }

@@ -8,6 +8,7 @@ use crate::base::report::Value;
 use crate::base::tenant::Tenant;
 use crate::base::time::Instant;
 use crate::cluster::database::Database;
+use crate::cluster::notary::Notary;
 use crate::net::interface::LOOPBACK;
 use crate::net::network::Network;
 use crate::net::view::NetworkView;
@@ -171,6 +172,13 @@ fn add_missing(around: &Around, report: &mut Report) {
     storage.volumes.visit_problems(&mut |what, reason| {
         table.row(&[what.into(), reason.into()]);
     });
+    for (shard, trouble) in around.get::<Database>().stopped_replicas() {
+        let reason = format_args!("shard {shard} has stopped: {trouble}");
+        table.row(&["replicated data".into(), reason.into()]);
+    }
+    if let Some(problem) = around.get::<Notary>().problem() {
+        table.row(&["ledger".into(), problem.into()]);
+    }
     if let Some(problem) = around.get::<Database>().problem() {
         table.row(&["replicated data".into(), problem.into()]);
     }

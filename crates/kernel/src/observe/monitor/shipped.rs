@@ -3,7 +3,7 @@
 use crate::base::alert_rule::Rule;
 
 /// `docs/alerts.md` explains them.
-const RULES: [&str; 16] = [
+const RULES: [&str; 17] = [
     "memory-low memory_free_bytes < 5% of memory_total_bytes for 1m until 8% critical after 10m",
     "heap-full heap_used_bytes > 90% of heap_total_bytes for 30s until 85% critical after 10m",
     "disk-slow disk_latency > 200ms for 1m",
@@ -13,6 +13,7 @@ const RULES: [&str; 16] = [
     "table-full limit_refused > 0/s quiet 5m info",
     "files-full files_free_bytes < 5% of files_total_bytes for 1m",
     "store-full store_used_bytes > 90% of store_limit_bytes until 85%",
+    "store-stopped store_replicas_stopped > 0 critical",
     "clock-skew store_clock_skew > 5s for 30s",
     "node-lost cluster_nodes_gone > 0 for 15s quiet 10s",
     "leader-lost raft_leader < 1 for 15s quiet 10s critical",

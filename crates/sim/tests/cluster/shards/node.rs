@@ -1,5 +1,6 @@
 //! One node: the kernel's sessions, shards and Raft, with a log in memory.
 
+use rayos_kernel::base::crash_guard::CrashGuard;
 use rayos_kernel::base::time::{Duration, Instant};
 use rayos_kernel::cluster::database::Replica;
 use rayos_kernel::cluster::database::shards::{
@@ -87,7 +88,9 @@ impl Node {
             settings,
         };
         let raft = Raft::new(recovered.take_first(), start, now, disk.log.durable()).unwrap();
+        static CRASH_GUARD: CrashGuard = CrashGuard::new(None);
         let setup = Setup {
+crash_guard: &CRASH_GUARD,
             me: raft.me(),
             seed,
             settings,
@@ -99,7 +102,7 @@ impl Node {
         let mut shards = Shards::new(setup, recovered);
         shards.address = Some(([10, 0, 0, number], 6379).into());
         Self {
-            first: Replica::new(raft),
+            first: Replica::new(raft, &CRASH_GUARD),
             shards,
             due: now,
             outcome: None,

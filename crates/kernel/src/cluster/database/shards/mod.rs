@@ -30,6 +30,7 @@ pub use transactions::{Isolation, Summary};
 
 use super::message::Label;
 use super::replica::Replica;
+use crate::base::crash_guard::CrashGuard;
 use crate::base::metric::Usage;
 use crate::base::pause::Pause;
 use crate::base::prng::Prng;
@@ -108,6 +109,7 @@ pub struct Setup {
     /// How long the load is watched after a change, and how long a node may be silent before it is replaced.
     pub calm: Duration,
     pub absence: Duration,
+    pub crash_guard: &'static CrashGuard,
 }
 
 #[derive(Clone, Copy)]
@@ -182,6 +184,10 @@ impl Shards {
         self.groups
             .iter()
             .filter_map(|(shard, group)| Some((*shard, group.replica.as_deref()?)))
+    }
+
+    pub fn replica_mut(&mut self, shard: ShardId) -> Option<&mut Replica> {
+        self.groups.get_mut(&shard)?.replica.as_deref_mut()
     }
 
     pub fn problem(&self) -> Option<&'static str> {
@@ -327,6 +333,7 @@ impl Shards {
             if let Some(replica) = &mut group.replica {
                 replica.raft.step(now, moment.durable);
                 while replica.apply(clients, |_| None).is_some() {}
+ replica.step_down_if_stopped(now);
             }
             let replica = group.replica.as_deref().unwrap_or(first);
             if let Some(leader) = replica.raft.leader_node() {

@@ -111,7 +111,7 @@ impl Shards {
             // Refused if it has done so before.
             let _ = raft.found(&founders);
         }
-        let mut replica = Box::new(Replica::new(raft));
+        let mut replica = Box::new(Replica::new(raft, self.setup.crash_guard));
         replica.state = State::of_shard();
         Some(Group::new(seat, Some(replica), needed_from))
     }
