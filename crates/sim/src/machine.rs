@@ -11,6 +11,7 @@ use rayos_kernel::base::boot_inputs::{BootInputs, Measured};
 use rayos_kernel::base::buffer::Buffer;
 use rayos_kernel::base::config::Config;
 use rayos_kernel::base::console::Console;
+use rayos_kernel::base::crash_guard::CrashGuard;
 use rayos_kernel::base::disk::Disk;
 use rayos_kernel::base::entropy::EntropySources;
 use rayos_kernel::base::fixed::{Full, Text, Vec as FixedVec};
@@ -19,7 +20,6 @@ use rayos_kernel::base::log::Log;
 use rayos_kernel::base::machine::{
     BootView, DebugAction, PowerAction, SelfTest, SelfTestError, SelfTestView,
 };
-use rayos_kernel::base::crash_guard::CrashGuard;
 use rayos_kernel::base::network_port::NetworkPort;
 use rayos_kernel::base::prng::Prng;
 use rayos_kernel::base::sensors::Sensors;
@@ -128,7 +128,7 @@ impl SimMachine {
             workers: Workers::new(settings.cores),
             log: Box::new(Log::new()),
             trace: Box::new(Trace::new()),
- crash_guard: Box::leak(Box::new(CrashGuard::new(settings.failpoint))),
+            crash_guard: Box::leak(Box::new(CrashGuard::new(settings.failpoint))),
             boot,
             inputs,
             power_actions: Vec::new(),

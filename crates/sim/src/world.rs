@@ -40,7 +40,7 @@ impl World {
             deadline: Some(Instant::ZERO),
             is_off: false,
             paused_until: Instant::ZERO,
-panics: 0,
+            panics: 0,
         });
         Self {
             now: Instant::ZERO,

@@ -1,10 +1,10 @@
 //! The machine as subsystems see it: bare metal, or a simulated one.
 
 use crate::arch::view::{CpuView, InterruptsView};
-use crate::base::crash_guard::CrashGuard;
 use crate::base::boot_inputs::BootInputs;
 use crate::base::buffer::Buffer;
 use crate::base::console::Console;
+use crate::base::crash_guard::CrashGuard;
 use crate::base::disk::{Disk, Disks};
 use crate::base::display::Display;
 use crate::base::entropy::EntropySources;

@@ -1,6 +1,7 @@
 //! Consensus and the replicated services.
 
 mod bft;
+mod faults;
 mod joining;
 mod pause;
 mod raft;

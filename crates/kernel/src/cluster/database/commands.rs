@@ -13,8 +13,14 @@ const NODE: Word = Word::Number {
     least: 1,
     most: 254,
 };
-const ENTRY: Word = Word::Number { least: 1, most: u64::MAX };
-const SHARD: Word = Word::Number { least: 0, most: ShardId::MAX as u64 };
+const ENTRY: Word = Word::Number {
+    least: 1,
+    most: u64::MAX,
+};
+const SHARD: Word = Word::Number {
+    least: 0,
+    most: ShardId::MAX as u64,
+};
 
 pub const ROWS: Rows = &[command(
     Group::Cluster,
@@ -337,11 +343,17 @@ fn skip(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<The
     let running = around.get_mut::<Database>().running_mut()?;
     let replica = match call.number(1).map_or(FIRST, |shard| shard as ShardId) {
         FIRST => Some(&mut running.replica),
-        shard => running.sharding.shards.as_mut().and_then(|it| it.replica_mut(shard)),
+        shard => running
+            .sharding
+            .shards
+            .as_mut()
+            .and_then(|it| it.replica_mut(shard)),
     };
     let replica = replica.ok_or("this node has no replica of that shard; see shard list")?;
     replica.propose_skip(index)?;
-    report.text("").line(format_args!("proposed to skip entry {index}; see status"));
+    report
+        .text("")
+        .line(format_args!("proposed to skip entry {index}; see status"));
     Ok(Then::Done)
 }
 

@@ -97,7 +97,10 @@ impl<'a> Message<'a> {
             7 => Self::Overview(reader.rest()),
             8 => Self::Shards(reader.rest()),
             9 => Self::ClockRequest(Instant::from_nanos(reader.u64()?)),
-            10 => Self::ClockReply(Instant::from_nanos(reader.u64()?), ClockReading::parse(&mut reader)?),
+            10 => Self::ClockReply(
+                Instant::from_nanos(reader.u64()?),
+                ClockReading::parse(&mut reader)?,
+            ),
             _ => return Err(Unreadable::Malformed),
         };
         reader.end()?;

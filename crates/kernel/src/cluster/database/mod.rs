@@ -145,8 +145,8 @@ impl Database {
         }
         let is_stuck = !replica.raft.is_empty() && replica.raft.leader_node().is_none();
         is_stuck
-                .then_some("too few nodes can reach each other; see cluster peers")
-                .or_else(|| sharding.shards.as_ref()?.problem())
+            .then_some("too few nodes can reach each other; see cluster peers")
+            .or_else(|| sharding.shards.as_ref()?.problem())
     }
 
     /// The replicas on this node that apply no more entries, and why.

@@ -76,7 +76,10 @@ impl Replica {
             answers: Vec::new(),
             backup: None,
             trouble: None,
-crash_guard, skips: BTreeSet::new(), scanned: 0, step_down_at: Instant::ZERO,
+            crash_guard,
+            skips: BTreeSet::new(),
+            scanned: 0,
+            step_down_at: Instant::ZERO,
         }
     }
 
@@ -124,7 +127,9 @@ crash_guard, skips: BTreeSet::new(), scanned: 0, step_down_at: Instant::ZERO,
             if let Content::Data(data) = content
                 && let Some(target) = skip_target(data)
             {
-                let resumed = self.trouble.take_if(|it| *it == Trouble::EntryCrashed(target));
+                let resumed = self
+                    .trouble
+                    .take_if(|it| *it == Trouble::EntryCrashed(target));
                 if resumed.is_some() || target > applied {
                     self.skips.insert(target);
                 }
@@ -157,7 +162,10 @@ crash_guard, skips: BTreeSet::new(), scanned: 0, step_down_at: Instant::ZERO,
 
     /// A stopped leader serves nobody, so it hands over to a replica that may be healthy.
     pub fn step_down_if_stopped(&mut self, now: Instant) {
-        if self.trouble.is_some() && now >= self.step_down_at && self.raft.hand_over(now, None).is_ok() {
+        if self.trouble.is_some()
+            && now >= self.step_down_at
+            && self.raft.hand_over(now, None).is_ok()
+        {
             self.step_down_at = now + STEP_DOWN_PERIOD;
         }
     }
@@ -289,9 +297,18 @@ impl fmt::Display for Trouble {
             Self::Label(error) => write!(f, "an entry cannot be read: {error}"),
             Self::Entry(error) => write!(f, "an entry cannot be executed: {error}"),
             Self::Snapshot(error) => write!(f, "a snapshot cannot be read: {error}"),
-            Self::EntryCrashed(index) => write!(f, "entry {index} crashed this node twice; reboot to retry, or see raft skip"),
-            Self::SnapshotCrashed(index) => write!(f, "snapshot {index} crashed this node twice; reboot with more memory or a newer kernel"),
-            Self::Diverged(index) => write!(f, "this node applied entry {index}, which the others skip; reboot it"),
+            Self::EntryCrashed(index) => write!(
+                f,
+                "entry {index} crashed this node twice; reboot to retry, or see raft skip"
+            ),
+            Self::SnapshotCrashed(index) => write!(
+                f,
+                "snapshot {index} crashed this node twice; reboot with more memory or a newer kernel"
+            ),
+            Self::Diverged(index) => write!(
+                f,
+                "this node applied entry {index}, which the others skip; reboot it"
+            ),
         }
     }
 }

@@ -102,7 +102,7 @@ impl Running {
             buffer_bytes: facts.memory_bytes as usize / 32,
             calm: Duration::from_secs(5),
             absence: Duration::from_secs(60),
-crash_guard: facts.crash_guard,
+            crash_guard: facts.crash_guard,
         };
         Ok(Self {
             replica: Replica::new(raft, facts.crash_guard),
@@ -338,7 +338,10 @@ crash_guard: facts.crash_guard,
             hand_out(&[], visit, &[("raft_leader", help, Level(leader))]);
         }
         let stopped = self.replicas().filter(|(_, it)| it.trouble.is_some());
-        let (help, stopped) = ("Replicas on this node that apply no more entries.", Level(stopped.count() as u64));
+        let (help, stopped) = (
+            "Replicas on this node that apply no more entries.",
+            Level(stopped.count() as u64),
+        );
         hand_out(&[], visit, &[("store_replicas_stopped", help, stopped)]);
         if let Some(skew_ms) = self.clock.own_skew_ms() {
             let help = "Difference between this node's wall clock and the store's clock.";
@@ -358,8 +361,7 @@ crash_guard: facts.crash_guard,
     }
 
     pub fn next_deadline(&self, facts: &Facts, now: Instant) -> Option<Instant> {
-        let expiry = self.next_expiry()
-            .filter(|_| self.is_leader());
+        let expiry = self.next_expiry().filter(|_| self.is_leader());
         let expiry = expiry.map(|at| {
             let wait = Duration::from_millis(at.saturating_sub(facts.now_ms));
             self.expiring_until.max(facts.now + wait)

@@ -57,7 +57,7 @@ impl Sharding {
             Moment {
                 now,
                 now_ms,
- is_clock_usable,
+                is_clock_usable,
                 durable,
             },
             first,

@@ -61,8 +61,8 @@ impl Database {
             facts: Facts {
                 now: Instant::ZERO,
                 now_ms: 0,
- wall_ms: None,
-crash_guard: around.machine.crash_guard(),
+                wall_ms: None,
+                crash_guard: around.machine.crash_guard(),
                 // A machine that stands alone is the first node.
                 number: node.unwrap_or(1),
                 address: None,
@@ -84,7 +84,7 @@ crash_guard: around.machine.crash_guard(),
             is_listening: false,
             address_due: Instant::ZERO,
             is_leaving: false,
-logged_stops: Vec::new(),
+            logged_stops: Vec::new(),
             pause_cursor: PauseCursor::default(),
             prng: Prng::new(seed),
         }

@@ -291,7 +291,9 @@ impl Subsystem for Notary {
             running.party.bft.on_pause(pause);
         }
         self.is_woken = false;
-        let (guard, step) = (around.machine.crash_guard(), || self.step_ledger(now, around));
+        let (guard, step) = (around.machine.crash_guard(), || {
+            self.step_ledger(now, around)
+        });
         if guard.run(CRASH_GUARD_ID, b"notary", step).is_none() {
             // Storage waits until every log has been read.
             around.with(|storage: &mut Storage, _| {

@@ -90,7 +90,7 @@ impl Node {
         let raft = Raft::new(recovered.take_first(), start, now, disk.log.durable()).unwrap();
         static CRASH_GUARD: CrashGuard = CrashGuard::new(None);
         let setup = Setup {
-crash_guard: &CRASH_GUARD,
+            crash_guard: &CRASH_GUARD,
             me: raft.me(),
             seed,
             settings,

@@ -196,7 +196,7 @@ impl World {
         let has_output = node.step(Moment {
             now,
             now_ms,
- is_clock_usable: true,
+            is_clock_usable: true,
             durable: disk.log.durable(),
         });
         node.persist(now, disk);

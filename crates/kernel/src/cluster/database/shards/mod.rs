@@ -333,7 +333,7 @@ impl Shards {
             if let Some(replica) = &mut group.replica {
                 replica.raft.step(now, moment.durable);
                 while replica.apply(clients, |_| None).is_some() {}
- replica.step_down_if_stopped(now);
+                replica.step_down_if_stopped(now);
             }
             let replica = group.replica.as_deref().unwrap_or(first);
             if let Some(leader) = replica.raft.leader_node() {

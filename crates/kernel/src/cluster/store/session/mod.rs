@@ -81,7 +81,9 @@ impl Failure {
         match self {
             Self::NoLeader => "CLUSTERDOWN The cluster is down: too few nodes can reach each other",
             Self::Busy => "TRYAGAIN The keys are busy; the command was not executed",
-            Self::Unknown => "UNKNOWN No result arrived in time; the command may have been executed",
+            Self::Unknown => {
+                "UNKNOWN No result arrived in time; the command may have been executed"
+            }
             Self::Overloaded => "TRYAGAIN The store is overloaded; the command was not executed",
             Self::TooLarge => "OOM the command or pipeline is too large for this node's disk",
             Self::Stopped => "ERR the store has stopped on this node; see status there",

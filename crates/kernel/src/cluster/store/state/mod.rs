@@ -84,7 +84,9 @@ impl State {
             }
             None if part.is_last => {
                 let refusal = match part.exceeds(stamp.quota) {
-                    true => Refusal::Other("OOM the command is larger than a quarter of 'maxmemory'"),
+                    true => {
+                        Refusal::Other("OOM the command is larger than a quarter of 'maxmemory'")
+                    }
                     false => Refusal::Interrupted,
                 };
                 Reply::new(Protocol::Resp2, out).error(&refusal);
