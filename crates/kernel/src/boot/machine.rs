@@ -1,6 +1,6 @@
 //! Implements the trait `Machine` for bare metal, with `arch` and `drivers`.
 
-use super::notes::{LOG, TRACE, note};
+use super::notes::{CRASH_GUARD, LOG, TRACE, note};
 use super::screen::{self, ScreenHandle};
 use super::{cloud, power, power_button};
 use crate::arch::view::{CoreView, CpuView, InterruptsView};
@@ -9,6 +9,7 @@ use crate::base::boot_inputs::{BootInputs, Measured};
 use crate::base::buffer::Buffer;
 use crate::base::console::Console;
 use crate::base::csprng::Seed;
+use crate::base::crash_guard::CrashGuard;
 use crate::base::disk::Disk;
 use crate::base::display::Display;
 use crate::base::entropy::SeedSource;
@@ -179,6 +180,10 @@ impl Machine for Metal {
 
     fn log(&self) -> &Log {
         &LOG
+    }
+
+    fn crash_guard(&self) -> &'static CrashGuard {
+        &CRASH_GUARD
     }
 
     fn trace(&self) -> &Trace {

@@ -5,6 +5,7 @@ use crate::base::boot_inputs::BootInputs;
 use crate::base::buffer::Buffer;
 use crate::base::console::Console;
 use crate::base::csprng::Seed;
+use crate::base::crash_guard::CrashGuard;
 use crate::base::disk::{Disk, Disks};
 use crate::base::display::Display;
 use crate::base::entropy::SeedSource;
@@ -67,6 +68,7 @@ pub trait Machine: Any {
     /// Gives keys to the console that they are typed at, and all other input to `other`.
     fn route_input(&mut self, _other: &mut dyn FnMut(&InputEvent)) {}
     fn log(&self) -> &Log;
+    fn crash_guard(&self) -> &'static CrashGuard;
     fn trace(&self) -> &Trace;
     fn boot(&self) -> &BootView;
     /// What was booted, for measuring.

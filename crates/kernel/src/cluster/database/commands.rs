@@ -6,11 +6,20 @@ use super::overview::answers;
 use crate::base::report::{Report, Value};
 use crate::base::time::Duration;
 use crate::cluster::raft::{FlowView, NodeId, Part, Reason, RoleView};
+use crate::cluster::store::sharding::{FIRST, ShardId};
 use crate::subsystem::*;
 
 const NODE: Word = Word::Number {
     least: 1,
     most: 254,
+};
+const ENTRY: Word = Word::Number {
+    least: 1,
+    most: u64::MAX,
+};
+const SHARD: Word = Word::Number {
+    least: 0,
+    most: ShardId::MAX as u64,
 };
 
 pub const ROWS: Rows = &[command(
@@ -42,6 +51,13 @@ pub const ROWS: Rows = &[command(
             look(snapshots),
         ),
         action(
+            "clocks",
+            "show how far each voter's wall clock is from the store's clock",
+            &[],
+            LOOK,
+            look(clocks),
+        ),
+        action(
             "found",
             "start a new cluster on this node, whose disk must be empty",
             &[],
@@ -61,6 +77,13 @@ pub const ROWS: Rows = &[command(
             &[required("NODE", NODE)],
             ADMINISTER,
             change(remove),
+        ),
+        action(
+            "skip",
+            "discard, on all nodes, an entry that has crashed this leader twice",
+            &[required("ENTRY", ENTRY), optional("SHARD", SHARD)],
+            ADMINISTER,
+            change(skip),
         ),
     ],
 )];
@@ -256,6 +279,24 @@ fn snapshots(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), F
     Ok(())
 }
 
+fn clocks(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
+    let mut table = report.table("clocks", &["node", "skew_ns", "direction"]);
+    let Ok(running) = around.get::<Database>().running() else {
+        return Ok(());
+    };
+    for voter in running.replica.raft.members().voters() {
+        let skew_ms = running.clock.skew_ms(voter.node);
+        let direction = skew_ms.map(|skew| match skew {
+            ..0 => "behind",
+            0 => "none",
+            1.. => "ahead",
+        });
+        let skew = skew_ms.map(|skew| Duration::from_millis(skew.unsigned_abs()));
+        table.row(&[voter.node.0.into(), skew.into(), direction.into()]);
+    }
+    Ok(())
+}
+
 fn found(_: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
     let raft = &mut around.get_mut::<Database>().running_mut()?.replica.raft;
     raft.found(&[raft.me()])?;
@@ -295,6 +336,25 @@ fn remove(call: &Call<'_>, _: &mut Around, _: &mut Report) -> Result<Then, Failu
         cx.say(format_args!("the node is being removed; see raft nodes"));
         Ok(())
     }))
+}
+
+fn skip(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
+    let index = call.number(0).unwrap_or_default();
+    let running = around.get_mut::<Database>().running_mut()?;
+    let replica = match call.number(1).map_or(FIRST, |shard| shard as ShardId) {
+        FIRST => Some(&mut running.replica),
+        shard => running
+            .sharding
+            .shards
+            .as_mut()
+            .and_then(|it| it.replica_mut(shard)),
+    };
+    let replica = replica.ok_or("this node has no replica of that shard; see shard list")?;
+    replica.propose_skip(index)?;
+    report
+        .text("")
+        .line(format_args!("proposed to skip entry {index}; see status"));
+    Ok(Then::Done)
 }
 
 /// Has the leader begin with it.

@@ -22,6 +22,7 @@ use crate::storage::Storage;
 use crate::storage::log::{Log, Lsn};
 use crate::subsystem::{Around, Entry, LogArea, Subsystem};
 use alloc::boxed::Box;
+use alloc::vec::Vec;
 
 /// Terms, votes, entries and snapshots.
 const LOG: LogArea = LogArea::large("raft", 16, 8);
@@ -60,6 +61,8 @@ impl Database {
             facts: Facts {
                 now: Instant::ZERO,
                 now_ms: 0,
+                wall_ms: None,
+                crash_guard: around.machine.crash_guard(),
                 // A machine that stands alone is the first node.
                 number: node.unwrap_or(1),
                 address: None,
@@ -81,6 +84,7 @@ impl Database {
             is_listening: false,
             address_due: Instant::ZERO,
             is_leaving: false,
+            logged_stops: Vec::new(),
             pause_cursor: PauseCursor::default(),
             prng: Prng::new(seed),
         }
@@ -165,6 +169,15 @@ impl Database {
         };
     }
 
+    fn log_stops(&mut self, around: &Around) {
+        let stops: Vec<_> = self.stopped_replicas().collect();
+        for (shard, trouble) in stops.iter().filter(|it| !self.logged_stops.contains(it)) {
+            let text = format_args!("shard {shard} has stopped: {trouble}");
+            around.note(Level::Error, "store", text);
+        }
+        self.logged_stops = stops;
+    }
+
     /// Listens as soon as commands are taken, too.
     fn maybe_listen(&mut self, network: &mut Network, around: &Around) {
         if !self.is_listening && around.is_listening() {
@@ -208,7 +221,7 @@ impl Database {
                     // Where nobody else can lead there is nothing to hand over.
                     let _ = running.replica.raft.hand_over(now, None);
                 }
-                running.receive(&self.facts, cluster, &mut around.spans);
+                running.receive(&mut self.facts, cluster, &mut around.spans);
                 self.server.hear(now, denied, streams, &mut self.clients);
                 let clients = (&mut self.server, &mut self.clients);
                 let spans = &mut around.spans;
@@ -230,8 +243,7 @@ impl Subsystem for Database {
             running.on_pause(pause);
         }
         self.maybe_take_memory(around);
-        // Before the clock is set, the time since the boot has to do.
-        self.facts.now_ms = clock.map_or(now.as_nanos(), |time| time.as_nanos()) / 1_000_000;
+        self.facts.wall_ms = clock.map(|time| time.as_nanos() / 1_000_000);
         around.with(|storage: &mut Storage, around| {
             let mut log = storage.step_log(&LOG, now, &mut |lsn, record| self.learn(lsn, record));
             self.mind_disk(log.as_deref_mut(), around);
@@ -244,6 +256,7 @@ impl Subsystem for Database {
             });
         });
         around.machine.reserve_heap(self.headroom_bytes());
+        self.log_stops(around);
         around
             .evidence
             .take_from(&mut self.clients.offenders.evidence);

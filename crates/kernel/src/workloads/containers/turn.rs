@@ -363,7 +363,7 @@ fn instance(
 
 impl Subsystem for Containers {
     fn visit_warnings(&self, visit: &mut dyn FnMut(&str, core::fmt::Arguments<'_>)) {
-        if self.secrets.key.key().is_some_and(|key| key.is_zero()) {
+        if matches!(self.secrets.key.key(), Ok(Some(key)) if key.is_zero()) {
             let text = format_args!(
                 "the disk key is all zeros; boot with disk-key= and store new secrets"
             );

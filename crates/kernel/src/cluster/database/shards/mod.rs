@@ -30,6 +30,7 @@ pub use transactions::{Isolation, Summary};
 
 use super::message::Label;
 use super::replica::Replica;
+use crate::base::crash_guard::CrashGuard;
 use crate::base::metric::Usage;
 use crate::base::pause::Pause;
 use crate::base::prng::Prng;
@@ -108,13 +109,15 @@ pub struct Setup {
     /// How long the load is watched after a change, and how long a node may be silent before it is replaced.
     pub calm: Duration,
     pub absence: Duration,
+    pub crash_guard: &'static CrashGuard,
 }
 
 #[derive(Clone, Copy)]
 pub struct Moment {
     pub now: Instant,
-    /// The wall clock, which only expires keys.
+    /// The store's clock, which only expires keys. Calls wait while it is not usable.
     pub now_ms: u64,
+    pub is_clock_usable: bool,
     pub durable: Durable,
 }
 
@@ -181,6 +184,10 @@ impl Shards {
         self.groups
             .iter()
             .filter_map(|(shard, group)| Some((*shard, group.replica.as_deref()?)))
+    }
+
+    pub fn replica_mut(&mut self, shard: ShardId) -> Option<&mut Replica> {
+        self.groups.get_mut(&shard)?.replica.as_deref_mut()
     }
 
     pub fn problem(&self) -> Option<&'static str> {
@@ -327,6 +334,7 @@ impl Shards {
             if let Some(replica) = &mut group.replica {
                 replica.raft.step(now, moment.durable);
                 while clients.work < slice_end && replica.apply(clients, |_| None).is_some() {}
+                replica.step_down_if_stopped(now);
             }
             let replica = group.replica.as_deref().unwrap_or(first);
             if let Some(leader) = replica.raft.leader_node() {
@@ -345,7 +353,7 @@ impl Shards {
             self.deliver_own(now);
             self.run_tasks();
             self.link.hub().send_calls(&mut self.post);
-            if self.deliver_own(now) || round == 0 {
+            if (self.deliver_own(now) || round == 0) && moment.is_clock_usable {
                 self.serve(moment, first, clients, slice_end);
             }
             if self.post.own.is_empty() {

@@ -40,7 +40,7 @@ use subscriptions::Subscriptions;
 pub struct Node<'a> {
     pub state: &'a State,
     pub now: Instant,
-    /// The wall clock, in milliseconds since 1970.
+    /// The store's clock, in milliseconds since 1970.
     pub now_ms: u64,
     /// What clients have to say first, if anything.
     pub password: Option<&'a Token>,
@@ -70,6 +70,12 @@ pub enum Failure {
     Unknown,
     /// It was not executed: its keys stayed locked or kept moving, or too many requests wait.
     Busy,
+    /// It was not executed: the write buffer or the leader's log is full.
+    Overloaded,
+    /// It was not executed: the log on this disk has no space for an entry of this size.
+    TooLarge,
+    /// It was not executed: this node applies no more entries.
+    Stopped,
 }
 
 impl Failure {
@@ -77,7 +83,12 @@ impl Failure {
         match self {
             Self::NoLeader => "CLUSTERDOWN The cluster is down: too few nodes can reach each other",
             Self::Busy => "TRYAGAIN The keys are busy; the command was not executed",
-            Self::Unknown => "UNKNOWN The leader changed; the command may have been executed",
+            Self::Unknown => {
+                "UNKNOWN No result arrived in time; the command may have been executed"
+            }
+            Self::Overloaded => "TRYAGAIN The store is overloaded; the command was not executed",
+            Self::TooLarge => "OOM the command or pipeline is too large for this node's disk",
+            Self::Stopped => "ERR the store has stopped on this node; see status there",
         }
     }
 }

@@ -86,7 +86,13 @@ impl State {
                 self.admit(Entry { stamp, ..entry }, clients, out)
             }
             None if part.is_last => {
-                Reply::new(Protocol::Resp2, out).error(&Refusal::Interrupted);
+                let refusal = match part.exceeds(stamp.quota) {
+                    true => {
+                        Refusal::Other("OOM the command is larger than a quarter of 'maxmemory'")
+                    }
+                    false => Refusal::Interrupted,
+                };
+                Reply::new(Protocol::Resp2, out).error(&refusal);
                 Ok(Executed {
                     commands: 1,
                     refused: 1,
@@ -207,6 +213,11 @@ impl State {
         let data: usize = self.databases.iter().map(Keyspace::bytes).sum();
         let incoming = self.incoming.as_ref().map_or(0, |it| it.bytes);
         (data + self.parts.bytes() + incoming) as u64
+    }
+
+    /// The latest time of an entry.
+    pub const fn clock_ms(&self) -> u64 {
+        self.clock
     }
 
     pub fn keys(&self) -> usize {
