@@ -47,7 +47,7 @@ fn done<T>(work: impl Future<Output = Option<T>>) -> Option<T> {
 
 struct Trial {
     /// The port of a dead node may by now lead to another test's cluster.
-    token: String,
+    password: String,
     ports: Vec<AtomicU16>,
     workload: Workload,
     is_over: AtomicBool,
@@ -59,7 +59,7 @@ impl Trial {
         let stream = TcpStream::connect(("127.0.0.1", port)).ok()?;
         stream.set_read_timeout(Some(WITHIN)).ok()?;
         let mut client = Client(BufReader::new(stream));
-        (done(client.ask(&format!("AUTH {}", self.token)))?.text() == "OK").then_some(client)
+        (done(client.ask(&format!("AUTH {}", self.password)))?.text() == "OK").then_some(client)
     }
 
     fn visit(&self, mut prng: Prng) {
@@ -127,14 +127,14 @@ fn order(session: &mut Session, line: &str) -> anyhow::Result<()> {
 }
 
 fn try_cluster(nodes: u8, rounds: u8) -> anyhow::Result<()> {
-    let (token, mut plan) = (format!("token-of-shards-on-{nodes}"), Plan::new(nodes));
+    let (password, mut plan) = (format!("password-of-shards-on-{nodes}"), Plan::new(nodes));
     plan.machine = plan
         .machine
-        .setting(&format!("founders={nodes} token={token}"));
+        .setting(&format!("founders={nodes} store-password={password}"));
     let cluster = &mut Cluster::boot(&plan)?;
     let ports = cluster.numbers().map(|_| AtomicU16::new(0)).collect();
     let trial = &Trial {
-        token,
+        password,
         ports,
         workload: Workload::default(),
         is_over: AtomicBool::new(false),

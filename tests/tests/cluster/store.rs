@@ -22,7 +22,7 @@ const REDIS_PORT: u16 = 6379;
 /// What all clients saw, and where they find the nodes.
 struct Trial {
     /// Only its own nodes know it: a port may by now lead to another cluster of this host.
-    token: String,
+    password: String,
     start: Instant,
     is_over: AtomicBool,
     started: AtomicU64,
@@ -37,9 +37,9 @@ fn open<T>(lock: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Trial {
-    fn new(token: String) -> Trial {
+    fn new(password: String) -> Trial {
         Trial {
-            token,
+            password,
             start: Instant::now(),
             is_over: AtomicBool::new(false),
             started: AtomicU64::new(0),
@@ -70,7 +70,7 @@ impl Trial {
             ports.get(turn as usize % ports.len().max(1)).copied()
         };
         let client =
-            redis::Client::open(format!("redis://:{}@127.0.0.1:{}", self.token, port?)).ok()?;
+            redis::Client::open(format!("redis://:{}@127.0.0.1:{}", self.password, port?)).ok()?;
         let connection = client.get_connection_with_timeout(TIMEOUT).ok()?;
         connection.set_read_timeout(Some(TIMEOUT)).ok()?;
         Some(connection)
@@ -220,14 +220,14 @@ fn check_trace(cluster: &mut Cluster) -> anyhow::Result<()> {
 /// Disturbs a cluster while clients use it: the leader dies again and again, is cut off, and all nodes lose
 /// their power at once.
 fn try_cluster(nodes: u8, deaths: u32) -> anyhow::Result<()> {
-    let token = format!("token-of-{nodes}-nodes");
+    let password = format!("password-of-{nodes}-nodes");
     let mut plan = Plan::new(nodes);
     plan.machine = plan
         .machine
-        .setting(&format!("founders={nodes} token={token}"));
+        .setting(&format!("founders={nodes} store-password={password}"));
     let mut cluster = Cluster::boot(&plan)?;
     check_trace(&mut cluster)?;
-    let trial = Trial::new(token);
+    let trial = Trial::new(password);
     trial.learn_ports(&mut cluster)?;
     let outages = thread::scope(|scope| {
         for client in 0..CLIENTS {
@@ -289,9 +289,9 @@ fn five_nodes_lose_nothing_that_they_acknowledged() -> anyhow::Result<()> {
 fn a_full_store_refuses_writes_and_its_node_goes_on() -> anyhow::Result<()> {
     let mut plan = Plan::new(1);
     let machine = plan.machine.memory_mib(128);
-    plan.machine = machine.setting("founders=1 token=token-of-a-small-node");
+    plan.machine = machine.setting("founders=1 store-password=password-of-a-small-node");
     let mut cluster = Cluster::boot(&plan)?;
-    let trial = Trial::new("token-of-a-small-node".to_string());
+    let trial = Trial::new("password-of-a-small-node".to_string());
     trial.learn_ports(&mut cluster)?;
     let mut client = poll::until("a write", TIMEOUT, || {
         let mut client = trial.connect(0);

@@ -14,8 +14,9 @@ use crate::kernel_digests;
 use crate::qemu::Boot;
 
 /// Settings whose values are never shown, and so never measured as they are.
-const SECRETS: [&str; 5] = [
+const SECRETS: [&str; 6] = [
     "token=",
+    "store-password=",
     "tpm-owner=",
     "cluster-key=",
     "disk-key=",

@@ -104,8 +104,9 @@ pub struct Config {
     /// Keys that may log in by SSH.
     pub ssh_keys: Vec<Fingerprint, SSH_KEY_SETTINGS_MAX>,
     pub cluster: Membership,
-    /// Do Redis clients need no token?
-    pub is_store_open: bool,
+    is_store_open: bool,
+    /// An invalid password is remembered, so that it closes the store.
+    store_password: Option<Result<Secret, &'static str>>,
     /// Rules for alerts beside the shipped ones.
     pub alerts: Vec<RuleLine, ALERT_SETTINGS_MAX>,
     /// Where alerts are posted.
@@ -171,6 +172,7 @@ impl Config {
             ssh_keys: Vec::new(),
             cluster: Membership::NONE,
             is_store_open: false,
+            store_password: None,
             alerts: Vec::new(),
             webhook: None,
             syslog: None,
@@ -216,6 +218,23 @@ impl Config {
         }
     }
 
+    /// The password of Redis clients, or `None` if they need none. An error says why no client is accepted.
+    pub fn store_password(&self) -> Result<Option<&Secret>, &'static str> {
+        match (&self.store_password, &self.token) {
+            (Some(Ok(password)), Some(token)) if password == token => {
+                Err("store-password must differ from token")
+            }
+            (Some(Ok(password)), _) => Ok(Some(password)),
+            (Some(Err(_)), _) => Err("store-password is invalid; see status"),
+            // In earlier versions the token protected the store, even with `store=open`.
+            (None, Some(_)) => {
+                Err("the API token does not open the store; boot with store-password=SECRET")
+            }
+            (None, None) if self.is_store_open => Ok(None),
+            (None, None) => Err("boot with store-password=SECRET, or with store=open"),
+        }
+    }
+
     fn set(&mut self, key: &str, value: &str) -> Result<(), &'static str> {
         match key {
             "debug" => self.is_debug = parse_switch(value)?,
@@ -247,6 +266,11 @@ impl Config {
             "link" => self.cluster.link_mbit_per_s = Some(membership::parse_link(value)?),
             "founders" => self.cluster.founders = Some(membership::parse_founders(value)?),
             "store" => self.is_store_open = parse_store(value)?,
+            "store-password" => {
+                let password = Secret::parse(value);
+                self.store_password = Some(password.clone());
+                password?;
+            }
             "alert" => self.add_alert(value)?,
             "webhook" => self.webhook = Some(parse_url(value)?),
             "syslog" => self.syslog = Some(parse_syslog(value)?),

@@ -13,7 +13,14 @@ pub const TOKEN_BYTES_MIN: usize = 8;
 /// What stands in place of a secret wherever settings are shown.
 pub const HIDDEN: &str = "(hidden)";
 /// Settings whose values are secrets.
-const KEYS: [&str; 5] = ["token", "tpm-owner", "cluster-key", "disk-key", "ntp-key"];
+const KEYS: [&str; 6] = [
+    "token",
+    "store-password",
+    "tpm-owner",
+    "cluster-key",
+    "disk-key",
+    "ntp-key",
+];
 /// Makes trying out tokens against a published fingerprint slower.
 const FINGERPRINT_ROUNDS: usize = 4096;
 
@@ -209,6 +216,10 @@ mod tests {
                 "a\ntoken=(hidden)\nb token=(hidden)\n",
             ),
             ("debug=1", "debug=1"),
+            (
+                "store=open store-password=a store_password=b",
+                "store=open store-password=(hidden) store_password=(hidden)",
+            ),
             (
                 "tokn=a TOKEN=b cluster_key=c diskkey=d ?access_token=e",
                 "tokn=(hidden) TOKEN=(hidden) cluster_key=(hidden) diskkey=(hidden) ?access_token=(hidden)",

@@ -60,7 +60,12 @@ fn setup(around: &mut Around) -> Setup {
     // A machine without entropy has nonces that can be guessed, and no others.
     let seed = around.seed();
     let config = &around.boot().config;
-    let secrets = [config.token.as_ref(), config.tpm_owner.as_ref()];
+    let store_password = config.store_password().unwrap_or_default();
+    let secrets = [
+        config.token.as_ref(),
+        config.tpm_owner.as_ref(),
+        store_password,
+    ];
     let lengths = secrets.into_iter().flatten().map(Secret::byte_count);
     Setup {
         secrets: SecretFacts {

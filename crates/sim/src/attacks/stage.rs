@@ -63,7 +63,7 @@ impl Stage {
         };
         let mut world = World::new(vec![
             machine(format!(
-                "ip=10.77.0.2/24 gateway=10.77.0.1 token={TOKEN} observe=on {settings}"
+                "ip=10.77.0.2/24 gateway=10.77.0.1 token={TOKEN} store-password=battery-staple observe=on {settings}"
             )),
             machine("ip=10.77.0.3/24 services=discard".into()),
         ]);

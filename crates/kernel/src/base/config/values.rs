@@ -60,8 +60,9 @@ pub(super) fn parse_name(value: &str) -> Result<HostName, &'static str> {
 pub(super) fn parse_store(value: &str) -> Result<bool, &'static str> {
     match value {
         "open" => Ok(true),
-        "token" => Ok(false),
-        _ => Err("must be open or token"),
+        // `token` is the former name.
+        "password" | "token" => Ok(false),
+        _ => Err("must be open or password"),
     }
 }
 

@@ -52,6 +52,7 @@ use crate::net::stream::ServicePorts;
 use crate::storage::log::Lsn;
 use crate::subsystem::{Failure, Reply};
 use alloc::boxed::Box;
+use alloc::string::String;
 use alloc::vec::Vec;
 use core::net::SocketAddr;
 use credential::Credential;
@@ -200,7 +201,8 @@ struct Facts {
     is_alone: bool,
     founders: Option<u8>,
     password: Option<Token>,
-    is_open: bool,
+    /// The reply to every connection, if the settings admit no client.
+    denial: Option<String>,
     /// What was free when it began.
     memory_bytes: u64,
     replicas: u32,

@@ -47,8 +47,6 @@ const IDLE_TIME: Duration = Duration::from_secs(24 * 3600);
 /// What all clients together may leave unfetched, of the free memory.
 const CLIENTS_PART: usize = 8;
 
-/// Said to everybody where nobody may come in, as Redis does it.
-const DENIED: &str = "-DENIED this node accepts no clients; boot it with token=SECRET, which they give to AUTH, or with store=open\r\n";
 const NO_DISK: &str = "-LOADING this node has no data: see storage logs there\r\n";
 
 impl Database {
@@ -65,8 +63,10 @@ impl Database {
                 address: None,
                 is_alone: node.is_none(),
                 founders: node.map_or(Some(1), |_| config.cluster.founders),
-                password: config.token.clone(),
-                is_open: config.is_store_open || config.token.is_some(),
+                password: config.store_password().unwrap_or_default().cloned(),
+                denial: config.store_password().err().map(|reason| {
+                    alloc::format!("-DENIED this node accepts no clients: {reason}\r\n")
+                }),
                 memory_bytes: 0,
                 replicas: 0,
                 quota: 0,
@@ -184,7 +184,7 @@ impl Database {
                         .hear(now, Some(NO_DISK), streams, &mut self.clients);
                     return;
                 };
-                let denied = (!self.facts.is_open).then_some(DENIED);
+                let denied = self.facts.denial.as_deref();
                 let voters = running.replica.raft.members().voters().count() as u32;
                 self.facts.replicas = voters / 2;
                 let left = running
