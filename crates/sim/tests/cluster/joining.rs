@@ -111,8 +111,13 @@ fn whoever_asks_in_vain_learns_why() {
     }
     // A token that nobody shall use any more.
     let line = world.answer_of(0, "raft token");
-    let token = world.answer_of(1, "kv scan rayos:join:*");
-    world.answer_of(1, &format!("kv del {token}"));
+    let tokens = world.answer_of(1, "raft tokens");
+    let id = tokens.lines().last().expect("one token");
+    world.answer_of(1, "kv backup all.kv");
+    world.answer_of(1, &format!("raft revoke {id}"));
+    // Neither a client nor a restore revives it.
+    world.answer_of(1, "raft restore all.kv force");
+    world.answer_of(1, &format!("kv set rayos:join:{id} good"));
     let answer = refusal(&mut world, 2, line.trim());
     assert!(answer.contains("wrong, used or expired"), "{answer}");
 }

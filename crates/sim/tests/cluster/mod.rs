@@ -6,3 +6,4 @@ mod pause;
 mod raft;
 mod shards;
 mod store;
+mod system;

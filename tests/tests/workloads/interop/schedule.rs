@@ -9,10 +9,10 @@ fn no_request_fails_while_the_cluster_updates_moves_and_drains() -> anyhow::Resu
     let mut cluster = xtask::demo::show(program)?;
     let port = cluster.port(1, 6379).context("the store's port")?;
     let mut client = redis::Client::open(("127.0.0.1", port))?.get_connection()?;
-    let refused = redis::cmd("DEL")
+    let deleted: u32 = redis::cmd("DEL")
         .arg("rayos:schedule:wishes")
-        .exec(&mut client);
-    ensure!(refused.is_err_and(|error| error.code() == Some("NOPERM")));
+        .query(&mut client)?;
+    ensure!(deleted == 0);
     redis::cmd("FLUSHALL").exec(&mut client)?;
     let scaled = cluster.run(1, "schedule scale shop 1")?;
     ensure!(scaled.ok, "{}", scaled.output);

@@ -1,4 +1,4 @@
-//! `kv backup` and `kv restore`: all data as a file of the exchange partition.
+//! `kv backup`, `kv restore` and `raft restore`: all data as a file.
 //!
 //! A backup is a snapshot, which the node keeps anyway. A restore goes through the log piece by piece, and the last
 //! entry replaces the data on all nodes.
@@ -9,7 +9,9 @@ use super::replica::{Replica, take_origins};
 use crate::base::file_sink::{FileId, FileSink};
 use crate::base::report::Report;
 use crate::base::time::Duration;
+use crate::cluster::diststore::CATALOG;
 use crate::cluster::raft::{Index, Raft, SnapshotReader};
+use crate::cluster::store::state::system::SystemRequest;
 use crate::storage::commands::files;
 use crate::storage::errand::Bytes;
 use crate::storage::files::{Act, Files, Wish};
@@ -24,25 +26,37 @@ const LIMIT: Duration = Duration::from_secs(600);
 const FILE: Argument = required("FILE", Word::File);
 const FORCE: Argument = optional("FORCE", Word::Keyword(&[overwrite::FORCE]));
 
-pub const ROWS: Rows = &[more(
-    "kv",
-    &[
-        action(
-            "backup",
-            "write all data to a file",
-            &[FILE, FORCE],
-            ADMINISTER_TO_FILE,
-            change(back_up),
-        ),
-        action(
+pub const ROWS: Rows = &[
+    more(
+        "kv",
+        &[
+            action(
+                "backup",
+                "write all data to a file",
+                &[FILE, FORCE],
+                ADMINISTER_TO_FILE,
+                change(back_up),
+            ),
+            action(
+                "restore",
+                "replace the data of the whole cluster by a backup",
+                &[FILE, FORCE],
+                ADMINISTER_FROM_FILE,
+                change(restore_keys),
+            ),
+        ],
+    ),
+    more(
+        "raft",
+        &[action(
             "restore",
-            "replace the data of the whole cluster by a backup",
+            "replace the data, the schedule and the mesh by a backup",
             &[FILE, FORCE],
             ADMINISTER_FROM_FILE,
-            change(restore),
-        ),
-    ],
-)];
+            change(restore_all),
+        )],
+    ),
+];
 
 /// A snapshot on its way into a file.
 pub struct Backup {
@@ -126,7 +140,7 @@ impl Database {
     /// The keys that a restore would replace, as far as this node knows.
     fn keys(&self) -> Result<usize, Failure> {
         self.check_unsplit()?;
-        Ok(self.running()?.replica.state.replaceable_keys())
+        Ok(self.running()?.replica.state.keys())
     }
 }
 
@@ -169,7 +183,19 @@ fn back_up(call: &Call<'_>, _: &mut Around, _: &mut Report) -> Result<Then, Fail
     }))
 }
 
-fn restore(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
+fn restore_keys(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
+    restore(call, around, false)
+}
+
+/// A command of its own, so that the policy and the audit trail can tell it from `kv restore`.
+fn restore_all(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
+    if call.text(1).is_none() {
+        return Err("this replaces the data and the services on all nodes; add force".into());
+    }
+    restore(call, around, true)
+}
+
+fn restore(call: &Call<'_>, around: &mut Around, includes_system: bool) -> Result<Then, Failure> {
     let path: Box<str> = call.text(0).unwrap_or_default().into();
     let wish = files::wish(&path, Act::Send)?;
     let is_forced = call.text(1).is_some();
@@ -204,6 +230,21 @@ fn restore(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then,
         }
         if size == 0 {
             return Err(about(&path, &"the file is empty"));
+        }
+        if includes_system {
+            let request = SystemRequest::Restore {
+                name: name.parse()?,
+                bytes: size,
+                // The catalog describes the disks, which do not go back in time.
+                except: CATALOG.into(),
+            };
+            let restored = cx.ask(|around, reply| {
+                let running = around.get_mut::<Database>().running_mut();
+                running.map(|it| it.system.submit(Some(&request), reply))
+            });
+            restored.await??;
+            cx.say(format_args!("restored the data, the schedule and the mesh"));
+            return Ok(());
         }
         let size = size.to_string();
         let keys = ask(

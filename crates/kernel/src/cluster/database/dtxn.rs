@@ -161,7 +161,7 @@ fn ask(words: &[&str], done: &'static str) -> Result<Then, Failure> {
         .chain(words)
         .map(|it| it.as_bytes())
         .collect();
-    let request = kv::checked_request(&words)?;
+    let request = kv::request(&words);
     Ok(Then::wait(kv::PATIENCE, async move |mut cx| {
         let reply = kv::ask(&mut cx, request).await?;
         let text = String::from_utf8_lossy(&reply);

@@ -1,24 +1,26 @@
 //! `raft token` and `raft join`: a machine joins without the cluster key.
 //!
-//! Tokens that are still good stand in the replicated data, where only one machine can take each of them.
+//! Tokens that are still good are in the system keyspace, where only one machine can take each of them.
 
-use super::kv::{self, request};
-use super::{Credential, Database};
+use super::{Condition, Credential, Database, SystemResult, Update, update};
 use crate::base::digest::Hex;
 use crate::base::report::Report;
 use crate::base::time::Duration;
 use crate::cluster::Cluster;
-use crate::cluster::transport::{
-    CLUSTER_PORT, GuestId, JoinToken, Outcome, Refusal, Refused, TokenId,
-};
+use crate::cluster::transport::{CLUSTER_PORT, GuestId, JoinToken, Outcome, Refusal, Refused};
 use crate::net::network::Network;
 use crate::storage::Storage;
 use crate::subsystem::*;
 use alloc::format;
+use alloc::string::String;
 use alloc::vec::Vec;
+use core::fmt::Display;
 use core::net::IpAddr;
 
-const GOOD_FOR_S: &str = "3600";
+const TOKEN_TTL_MS: u64 = 3_600_000;
+/// Each token is a table that expires, named by this prefix and its ID, with one field.
+const TABLE_PREFIX: &str = "join:";
+const UNUSED: &str = "unused";
 /// As long as a node waits for a leader.
 const TOKEN_MAX: Duration = Duration::from_secs(16);
 const JOIN_MAX: Duration = Duration::from_secs(12);
@@ -32,6 +34,20 @@ pub const ROWS: Rows = &[more(
             &[],
             ADMINISTER,
             change(token),
+        ),
+        action(
+            "tokens",
+            "list the join tokens that are still valid",
+            &[],
+            ADMINISTER,
+            change(tokens),
+        ),
+        action(
+            "revoke",
+            "revoke a join token",
+            &[required("TOKEN", Word::Text)],
+            ADMINISTER,
+            change(revoke),
         ),
         action(
             "join",
@@ -49,7 +65,7 @@ pub const ROWS: Rows = &[more(
 /// A machine waits until its token was taken out of the data.
 pub struct Check {
     guest: GuestId,
-    answer: Answer<Vec<u8>>,
+    answer: Answer<SystemResult>,
 }
 
 impl Check {
@@ -58,8 +74,15 @@ impl Check {
     }
 }
 
-fn key_of(token: TokenId) -> Vec<u8> {
-    format!("rayos:join:{}", Hex(&token)).into_bytes()
+fn update_token(id: impl Display) -> Update {
+    Update::new(&format!("{TABLE_PREFIX}{id}"))
+}
+
+/// Succeeds once for each token.
+fn take_token(id: impl Display) -> Update {
+    update_token(id)
+        .require(UNUSED, Condition::Present)
+        .delete(UNUSED)
 }
 
 impl Database {
@@ -73,20 +96,14 @@ impl Database {
             let Some(answer) = check.answer.take() else {
                 return true;
             };
-            let was_good = match answer.as_deref() {
-                Ok(b":1\r\n") => Some(true),
-                Ok(b":0\r\n") => Some(false),
-                _ => None,
-            };
+            let was_good = answer.ok().and_then(Result::ok);
             transport.on_token_checked(now, check.guest, was_good);
             false
         });
         while !self.checks.is_full()
             && let Some((guest, token)) = transport.next_shown_token()
         {
-            let (reply, answer) = question();
-            // A node without data drops the reply, and so says that it does not know.
-            let _ = self.ask(request(&[b"DEL", &key_of(token)]), None, reply);
+            let answer = self.update(take_token(Hex(&token)));
             let _ = self.checks.push(Check { guest, answer });
         }
     }
@@ -117,13 +134,45 @@ fn token(_: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Fail
         .ok_or("this machine has no address yet; see net")?
         .address;
     Ok(Then::wait(TOKEN_MAX, async move |mut cx| {
-        let words: &[&[u8]] = &[b"SET", &key_of(id), b"good", b"EX", GOOD_FOR_S.as_bytes()];
-        let reply = kv::ask(&mut cx, request(words)).await?;
-        if reply != b"+OK\r\n" {
-            let reason = alloc::string::String::from_utf8_lossy(&reply);
-            return Err(Failure::new(format_args!("{}", reason.trim())));
-        }
+        let create = update_token(Hex(&id)).put(UNUSED, "");
+        update(&mut cx, create.expire_after_ms(TOKEN_TTL_MS)).await?;
         cx.say(format_args!("raft join {own} {token}"));
+        Ok(())
+    }))
+}
+
+fn tokens(_: &Call<'_>, _: &mut Around, _: &mut Report) -> Result<Then, Failure> {
+    Ok(Then::wait(TOKEN_MAX, async move |mut cx| {
+        update(&mut cx, Update::default()).await?;
+        cx.with(|around, report| {
+            let names = around
+                .get::<Database>()
+                .running()?
+                .replica
+                .state
+                .table_names();
+            let mut ids: Vec<_> = names
+                .filter_map(|name| name.strip_prefix(TABLE_PREFIX))
+                .collect();
+            ids.sort_unstable();
+            let mut table = report.table("tokens", columns![id]);
+            for id in ids {
+                table.row(cells! { id });
+            }
+            Ok(())
+        })
+    }))
+}
+
+/// Takes a whole token, or its ID: the part before the dot.
+fn revoke(call: &Call<'_>, _: &mut Around, _: &mut Report) -> Result<Then, Failure> {
+    let id = call.text(0).and_then(|token| token.split('.').next());
+    let id = String::from(id.unwrap_or_default());
+    Ok(Then::wait(TOKEN_MAX, async move |mut cx| {
+        if !update(&mut cx, take_token(&id)).await? {
+            return Err("no such token; see raft tokens".into());
+        }
+        cx.say(format_args!("revoked token {id}"));
         Ok(())
     }))
 }

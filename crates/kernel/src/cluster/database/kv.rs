@@ -3,7 +3,6 @@
 use super::Database;
 use crate::base::report::Report;
 use crate::base::time::Duration;
-use crate::cluster::store::state::{DISTSTORE, SCHEDULE};
 use crate::storage::Storage;
 use crate::subsystem::*;
 use alloc::string::String;
@@ -68,22 +67,11 @@ fn word<'a>(call: &Call<'a>, index: usize) -> &'a [u8] {
 
 /// Asks as a Redis client does, and shows the reply.
 fn run(words: &[&[u8]]) -> Result<Then, Failure> {
-    let request = checked_request(words)?;
+    let request = request(words);
     Ok(Then::wait(PATIENCE, async move |mut cx| {
         let reply = ask(&mut cx, request).await?;
         show(&reply, &mut |line| cx.say(format_args!("{line}")))
     }))
-}
-
-/// A command with words that a person has typed.
-pub fn checked_request(words: &[&[u8]]) -> Result<Vec<u8>, Failure> {
-    if words.iter().any(|word| SCHEDULE.contains(word)) {
-        return Err("that key belongs to the scheduler; see help schedule".into());
-    }
-    if words.contains(&DISTSTORE) {
-        return Err("that key belongs to distributed storage; see help diststore".into());
-    }
-    Ok(request(words))
 }
 
 /// A command as Redis clients send it.

@@ -26,21 +26,22 @@ mod server;
 mod shard_commands;
 mod sharding;
 pub mod shards;
+mod system;
 mod tracks;
 mod turn;
 mod watch;
 mod writes;
 
-pub use kv::{ask, request};
+pub use super::store::state::system::{Condition, SystemError, SystemResult, Update};
 pub use message::Label;
 pub use replica::Replica;
+pub use system::update;
 pub use turn::ENTRY;
 
 use super::raft::{RoleView, Unreadable};
 use super::store::clients::Clients;
 use super::store::session::Node;
 use super::store::state::State;
-use super::store::state::value::{Hash, Stored};
 use super::transport::CLUSTER_GUESTS_MAX;
 use crate::base::fixed;
 use crate::base::pause::PauseCursor;
@@ -67,6 +68,8 @@ limits! {
     DATABASE_ORIGINS_MAX = 128;
     /// Bytes of entries that wait for the log, for the time in which nobody leads.
     DATABASE_WRITE_BYTES_MAX = 8 << 20;
+    /// Bytes of the followers' system entries that a leader holds while its log is busy: four of the longest.
+    DATABASE_FORWARDED_BYTES_MAX = 256 << 10;
     /// Commands that wait for the leader, several for each console.
     DATABASE_ORDERS_MAX = 8;
     /// Entries of sampled requests whose way to the disks is recorded; others are missing in their traces.
@@ -95,7 +98,7 @@ pub struct Database {
 impl Database {
     /// Executes a command as if a Redis client had sent it, and answers as it would be answered. It belongs to the
     /// trace of its cause.
-    pub fn ask(
+    fn ask(
         &mut self,
         request: Vec<u8>,
         cause: Option<Context>,
@@ -104,13 +107,6 @@ impl Database {
         self.running_mut()?;
         self.server.ask(request, cause, reply, &mut self.clients);
         Ok(())
-    }
-
-    /// A hash as this node knows it by now, and the number of its last change. `None` while there is no data at all.
-    pub fn hash(&self, key: &[u8]) -> Option<(u64, Option<&Hash>)> {
-        let state = &self.running().ok()?.replica.state;
-        let item = state.database(0)?.get(key, self.facts.now_ms);
-        Some(item.map_or((0, None), |item| (item.version, Hash::of(&item.value))))
     }
 
     /// Says why there is no data, such as a missing disk.

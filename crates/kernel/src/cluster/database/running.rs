@@ -13,6 +13,7 @@ use super::replica::{Replica, Step};
 use super::server::{Server, Serving};
 use super::sharding::Sharding;
 use super::shards::{Recovered, Setup, SharedLog};
+use super::system::SystemQueue;
 use super::tracks::Tracks;
 use super::watch::Watches;
 use super::writes::{Lead, NOBODY, Writes};
@@ -50,6 +51,7 @@ pub struct Running {
     pub replica: Replica,
     pub founding: Founding,
     pub writes: Writes,
+    pub system: SystemQueue,
     pub watches: Watches,
     pub orders: Orders,
     pub tracks: Tracks,
@@ -103,6 +105,10 @@ impl Running {
             sharding: Sharding::new(setup, recovered),
             founding: Founding::new(facts.founders, facts.is_alone, quota),
             writes: Writes::new(boot),
+            system: SystemQueue::new(Member {
+                node,
+                identity: !boot.identity,
+            }),
             watches: Watches::default(),
             orders: Orders::default(),
             tracks: Tracks::default(),
@@ -138,6 +144,7 @@ impl Running {
                 spans,
             };
             server.step(streams, &mut serving);
+            self.system.poll(facts.now, facts.number, &mut self.reads);
             self.ask_leader(facts, cluster, spans);
             self.replica.raft.step(facts.now, log.durable());
             self.apply(facts, (server, clients), spans);
@@ -220,6 +227,7 @@ impl Running {
     pub fn on_pause(&mut self, pause: Pause) {
         self.replica.raft.on_pause(pause);
         self.writes.on_pause(pause);
+        self.system.writes.on_pause(pause);
         self.reads.on_pause(pause);
         if let Some(shards) = &mut self.sharding.shards {
             shards.on_pause(pause);
@@ -284,7 +292,7 @@ impl Running {
     /// Is nothing under way that a power cut would take?
     pub fn is_settled(&self) -> bool {
         let is_needed = self.is_leader() && self.replica.raft.peers().next().is_some();
-        self.writes.is_empty() && !is_needed
+        self.writes.is_empty() && self.system.writes.is_empty() && !is_needed
     }
 
     pub fn next_deadline(&self, facts: &Facts, now: Instant) -> Option<Instant> {
@@ -303,6 +311,8 @@ impl Running {
             self.replica.next_deadline(now),
             Some(self.founding.next_deadline()),
             self.writes.next_deadline(has_leader),
+            self.system.writes.next_deadline(has_leader),
+            self.system.is_due.then_some(now),
             self.orders.next_deadline(),
             self.sharding
                 .shards
@@ -347,6 +357,9 @@ impl Running {
     /// Brings writes and reads to whoever leads.
     fn ask_leader(&mut self, facts: &Facts, cluster: &mut Cluster, spans: &mut Spans) {
         let (raft, prng) = (&mut self.replica.raft, &mut self.prng);
+        self.system.flush(facts.now, raft, cluster, |raft, entry| {
+            propose(raft, entry, facts, prng).is_some()
+        });
         let Some(node) = raft.leader_node() else {
             return;
         };
@@ -399,13 +412,17 @@ impl Running {
     ) {
         loop {
             let (replica, writes) = (&mut self.replica, &mut self.writes);
-            let mut client = None;
+            let (mut client, mut request) = (None, None);
             let step = replica.apply(clients, |label| {
+                request = self.system.writes.end(label);
                 client = writes.end(label);
                 Some(server.session(client?)?.replies())
             });
             let Some(step) = step else { return };
             self.watches.on_executed(&mut replica.state);
+            if let (Step::Executed(executed), Some(request)) = (&step, request) {
+                self.system.on_applied(request, executed.system);
+            }
             if let (Step::Executed(executed), Some(client)) = (step, client) {
                 let node = facts.node(&replica.state);
                 server.answer(facts.now, client, spans, |session| {
@@ -434,6 +451,7 @@ impl Running {
             server.answer(facts.now, client, spans, |session| {
                 session.read(&node, seed, clients)
             });
+            self.system.complete(client, Ok(true));
         }
     }
 
@@ -452,6 +470,7 @@ impl Running {
     fn give_up(&mut self, now: Instant, server: &mut Server, spans: &mut Spans) {
         for client in self.reads.give_up(now) {
             server.fail(now, client, spans, Failure::NoLeader);
+            self.system.fail(client, Failure::NoLeader);
         }
         while let Some((client, failure)) = self.writes.give_up(now) {
             server.fail(now, client, spans, failure);

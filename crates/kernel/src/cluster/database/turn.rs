@@ -251,7 +251,9 @@ impl Subsystem for Database {
     }
 
     fn is_at_rest(&self, around: &Around) -> bool {
-        !self.server.has_visitors() && around.get::<Cluster>().is_at_rest(around)
+        self.running().map_or(true, |it| it.system.is_idle())
+            && !self.server.has_visitors()
+            && around.get::<Cluster>().is_at_rest(around)
     }
 
     fn visit_usages(&self, _: &Around, visit: &mut dyn FnMut(&Usage)) {

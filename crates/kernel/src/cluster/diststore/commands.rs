@@ -15,7 +15,6 @@ use crate::base::report::Report;
 use crate::base::time::Duration;
 use crate::cluster::Cluster;
 use crate::cluster::database::{self, Database};
-use crate::cluster::store::state::DISTSTORE;
 use crate::cluster::transport::PeerState;
 use crate::subsystem::*;
 use alloc::format;
@@ -179,7 +178,7 @@ fn start(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, F
         writes: [(MAP.into(), encode(&map))].into(),
     };
     Ok(Then::wait(LIMIT, async move |mut cx| {
-        if !Swap::outcome(&database::ask(&mut cx, swap.request()).await?)? {
+        if !database::update(&mut cx, swap.into_update()).await? {
             return Err("distributed storage was started already".into());
         }
         // Else the first writes would have fewer copies.
@@ -265,7 +264,7 @@ fn printable(text: &str) -> String {
 fn catalog_of(around: &Around) -> Result<&catalog::Catalog, &'static str> {
     around
         .get::<Database>()
-        .hash(DISTSTORE)
+        .table(super::CATALOG)
         .and_then(|it| it.1)
         .ok_or(OFF)
 }

@@ -28,6 +28,9 @@ mod volume;
 
 pub use turn::ENTRY;
 
+/// The table of the system keyspace that holds the catalog.
+pub const CATALOG: &str = "diststore";
+
 limits! {
     /// Nodes that hold replicas; each sends heartbeats to all others.
     DISTSTORE_NODES_MAX = 16;

@@ -11,8 +11,7 @@ use crate::base::measurement::{Value, Visit, hand_out};
 use crate::base::metric::Usage;
 use crate::base::time::{Duration, Instant};
 use crate::cluster::Cluster;
-use crate::cluster::database::{self, Database};
-use crate::cluster::store::state::DISTSTORE;
+use crate::cluster::database::{Condition, Database, SystemError, SystemResult, Update};
 use crate::cluster::transport::{CLUSTER_PEER_MESSAGES_MAX, CLUSTER_SHORT_MESSAGES, Channel};
 use crate::net::network::Network;
 use crate::net::stream::ServicePorts;
@@ -21,10 +20,9 @@ use crate::storage::volumes::{
     DistributedChange, DistributedVolume, Name, VolumeDone, VolumeError, VolumeOperation,
     VolumeRequest, Volumes,
 };
-use crate::subsystem::{Answer, Around, Entry, Failure, Reply, Subsystem, Wanted, question};
+use crate::subsystem::{Answer, Around, Entry, Failure, Reply, Subsystem, Wanted};
 use alloc::boxed::Box;
 use alloc::string::ToString;
-use alloc::vec;
 use alloc::vec::Vec;
 use core::mem::{replace, take};
 
@@ -38,7 +36,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(200);
 /// Of S3 connections.
 const IDLE_TIME: Duration = Duration::from_secs(60);
 
-type Swapping = (Answer<Vec<u8>>, Reply<Outcome<bool>>);
+type Swapping = (Answer<SystemResult>, Reply<Outcome<bool>>);
 
 #[derive(Default)]
 pub struct Diststore {
@@ -64,27 +62,28 @@ struct Running {
 }
 
 impl Swap {
-    pub fn request(&self) -> Vec<u8> {
+    pub fn into_update(self) -> Update {
+        let mut update = Update::new(CATALOG);
         if self.writes.is_empty() {
-            return database::request(&[b"HEXISTS", DISTSTORE, catalog::MAP.as_bytes()]);
+            return update;
         }
-        let count = self.expected.len().to_string();
-        let mut words = vec![b"RAYOS.HSWAP", DISTSTORE, count.as_bytes()];
-        words.extend(
-            self.expected
-                .iter()
-                .chain(&self.writes)
-                .flat_map(|(field, value)| [field.as_bytes(), value]),
-        );
-        database::request(&words)
-    }
-
-    pub fn outcome(reply: &[u8]) -> Outcome<bool> {
-        match reply {
-            [b':', digit, ..] => Ok(*digit == b'1'),
-            _ if reply.starts_with(b"-OOM") => Err(StoreError::CatalogFull),
-            _ => Err(StoreError::NoCatalog),
+        // Failed nodes must be replaceable after S3 clients have filled the catalog.
+        if self.writes.iter().all(|(field, _)| field != catalog::MAP) {
+            update = update.for_client();
         }
+        for (field, value) in self.expected {
+            update = match value.is_empty() {
+                true => update.require(&field, Condition::Absent),
+                false => update.require(&field, Condition::Equals(value)),
+            };
+        }
+        for (field, value) in self.writes {
+            update = match value.is_empty() {
+                true => update.delete(&field),
+                false => update.put(&field, value),
+            };
+        }
+        update
     }
 }
 
@@ -122,7 +121,7 @@ impl Diststore {
 
 impl Running {
     fn new(around: &mut Around) -> Option<Box<Self>> {
-        around.get::<Database>().hash(DISTSTORE)?.1?;
+        around.get::<Database>().table(CATALOG)?.1?;
         let (boot, number) = (
             u64::from_le_bytes(around.seed()),
             around.boot().config.cluster.node.unwrap_or(1),
@@ -131,7 +130,7 @@ impl Running {
             around.now(),
             number,
             boot,
-            around.get::<Database>().hash(DISTSTORE)?.1?,
+            around.get::<Database>().table(CATALOG)?.1?,
         )?;
         let mut ports = ServicePorts::default();
         if let Err(reason) =
@@ -215,24 +214,22 @@ impl Running {
             node.receive(now, from, piece);
         }
         for (answer, reply) in self.swaps.extract_if(.., |it| it.0.has_come()) {
-            reply.send(Swap::outcome(
-                &answer.take().and_then(Result::ok).unwrap_or_default(),
-            ));
+            reply.send(match answer.take().and_then(Result::ok) {
+                Some(Ok(is_applied)) => Ok(is_applied),
+                Some(Err(SystemError::Full)) => Err(StoreError::CatalogFull),
+                _ => Err(StoreError::NoCatalog),
+            });
             node.state().has_news = true;
         }
         self.take_work(&mut around.get_mut::<Storage>().volumes, local);
         self.serve_s3(around);
         if self.engine.next_deadline() <= now {
-            let (version, catalog) = around.get::<Database>().hash(DISTSTORE).unwrap_or_default();
+            let (version, catalog) = around.get::<Database>().table(CATALOG).unwrap_or_default();
             self.engine.step(now, version, catalog);
             self.serve_s3(around);
         }
         for (swap, reply) in node.state().swaps.drain(..) {
-            let (asked, answer) = question();
-            // A refusal drops the reply, and the answer says so.
-            let _ = around
-                .get_mut::<Database>()
-                .ask(swap.request(), None, asked);
+            let answer = around.get_mut::<Database>().update(swap.into_update());
             self.swaps.push((answer, reply));
         }
         self.wants_tick = around.with(|storage: &mut Storage, around| {

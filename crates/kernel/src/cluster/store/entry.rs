@@ -14,12 +14,13 @@ use super::commands;
 use super::parts::{Owner, Part};
 use super::resp::Protocol;
 use super::sharding::{is_global, keys_of};
+use super::state::system::SystemRequest;
 use alloc::vec::Vec;
 use core::fmt;
 
 /// Raise it when a command is added or does something else than before, and say so there (`Command::since`): a node that
 /// does not know the version stops there, instead of deriving another state than the others.
-const VERSION: u8 = 4;
+const VERSION: u8 = 5;
 /// Of entries with nothing newer, so that older nodes can go on.
 const FIRST_VERSION: u8 = 1;
 pub(super) const HEADER_BYTES: usize = 28;
@@ -32,6 +33,20 @@ pub(super) const PART: u8 = 4;
 pub(super) const PART_END: u8 = 8;
 /// Not commands, but an operation of a shard; since version 4.
 const OPERATION: u8 = 16;
+/// Not commands, but a `SystemRequest`.
+const SYSTEM: u8 = 128;
+/// The first version with the system keyspace. No draft may be older, or it could reach keys that are not migrated yet.
+pub(super) const SYSTEM_VERSION: u8 = 5;
+/// The first of the client IDs that the kernel's own requests have.
+pub const FIRST_SYSTEM_CLIENT: u64 = 1 << 62;
+
+/// Is it a system entry, or a part of one?
+pub fn is_system(entry: &[u8]) -> bool {
+    match parse_part(entry) {
+        Ok((_, Some(part))) => part.owner.1 >= FIRST_SYSTEM_CLIENT,
+        _ => entry.get(1) == Some(&SYSTEM),
+    }
+}
 
 pub(super) const fn operation_header() -> [u8; HEADER_BYTES] {
     let mut header = header(OPERATION, 0);
@@ -127,6 +142,7 @@ pub struct Entry<'a> {
     pub version: u8,
     pub protocol: Protocol,
     pub is_transaction: bool,
+    pub is_system: bool,
     pub database: u8,
     pub stamp: Stamp,
     /// Pairs of a key and what `watched_version` reads.
@@ -141,6 +157,11 @@ impl<'a> Entry<'a> {
         self.watched
             .step_by(2)
             .chain(self.commands.flat_map(keys_of))
+    }
+
+    pub(super) fn system_request(&self) -> Result<SystemRequest, BadEntry> {
+        let words = self.commands.into_iter().next().unwrap_or_default();
+        postcard::from_bytes(words.at(1)).map_err(|_| BadEntry::Malformed)
     }
 
     /// Does a command use all keys?
@@ -169,6 +190,7 @@ impl<'a> Entry<'a> {
                 Protocol::Resp3
             },
             is_transaction: flags & TRANSACTION != 0,
+            is_system: flags & SYSTEM != 0,
             database,
             stamp: Stamp::read(&header[STAMP]),
             watched,
@@ -223,6 +245,14 @@ impl Draft {
         Self::with(protocol, TRANSACTION, database, watched)
     }
 
+    /// The request is framed as a command without a name, so it has no keys that a shard could lock or move.
+    pub fn system(request: &SystemRequest) -> Self {
+        let mut draft = Self::with(Protocol::Resp2, SYSTEM, 0, &[]);
+        // Writing to a vector does not fail.
+        draft.push_words(&[b"", &postcard::to_allocvec(request).unwrap_or_default()]);
+        draft
+    }
+
     fn with(protocol: Protocol, flags: u8, database: u8, watched: &[WatchedKey]) -> Self {
         let flags = flags
             | if protocol == Protocol::Resp3 {
@@ -231,6 +261,7 @@ impl Draft {
                 0
             };
         let mut bytes = header(flags, database).to_vec();
+        bytes[0] = SYSTEM_VERSION;
         let mut words = Vec::new();
         for watched in watched {
             push_word(&mut words, &watched.key);

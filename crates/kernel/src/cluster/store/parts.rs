@@ -2,7 +2,7 @@
 //!
 //! Behind the header of an entry: node (4 bytes), client (8), offset (4), then bytes of the long entry.
 
-use super::entry::{BadEntry, HEADER_BYTES, PART, PART_END, header};
+use super::entry::{BadEntry, FIRST_SYSTEM_CLIENT, HEADER_BYTES, PART, PART_END, header};
 use super::{STORE_ENTRY_BYTES_MAX, STORE_PARTS_BYTES_MAX};
 use alloc::vec::Vec;
 
@@ -14,7 +14,7 @@ pub type Owner = (u32, u64);
 
 #[derive(Clone, Copy)]
 pub struct Part<'a> {
-    owner: Owner,
+    pub owner: Owner,
     offset: usize,
     pub is_last: bool,
     bytes: &'a [u8],
@@ -92,7 +92,16 @@ impl Parts {
         // Clients that went away leave parts behind; the oldest make room.
         let bytes_max = STORE_PARTS_BYTES_MAX.min((quota / 4) as usize);
         while self.bytes() > bytes_max {
-            self.incomplete.remove(0);
+            // Clients must not displace the kernel's latest entry.
+            let spared = self
+                .incomplete
+                .iter()
+                .rposition(|(owner, _)| owner.1 >= FIRST_SYSTEM_CLIENT);
+            let Some(oldest) = (0..self.incomplete.len()).find(|index| Some(*index) != spared)
+            else {
+                break;
+            };
+            self.incomplete.remove(oldest);
         }
         None
     }

@@ -8,8 +8,7 @@ use super::service::Diversion;
 use super::{Gateway, INSTANCES_MAX, MESH_PORT, ROUTES_MAX, SERVICES_MAX};
 use crate::base::report::Report;
 use crate::base::time::Duration;
-use crate::cluster::database;
-use crate::cluster::store::state::SERVICES;
+use crate::cluster::database::{self, Condition, Update};
 use crate::mesh::BACKENDS_MAX;
 use crate::mesh::options::{offer, read};
 use crate::mesh::overview;
@@ -304,18 +303,13 @@ fn instance(call: &Call<'_>) -> Result<String, Failure> {
 
 /// Sets a field of the mesh in the store, or removes it, on all nodes.
 fn write(field: &str, value: Option<&str>, done: String) -> Then {
-    let (field, is_removal) = (field.as_bytes(), value.is_none());
-    let request = match value {
-        Some(value) => database::request(&[b"HSET", SERVICES, field, value.as_bytes()]),
-        None => database::request(&[b"HDEL", SERVICES, field]),
+    let update = Update::new(super::TABLE);
+    let update = match value {
+        Some(value) => update.put(field, value),
+        None => update.require(field, Condition::Present).delete(field),
     };
     Then::wait(PATIENCE, async move |mut cx| {
-        let reply = database::ask(&mut cx, request).await?;
-        let reply = String::from_utf8_lossy(&reply);
-        if let Some(error) = reply.strip_prefix('-') {
-            return Err(Failure::new(format_args!("{}", error.trim_end())));
-        }
-        if is_removal && reply.starts_with(":0") {
+        if !database::update(&mut cx, update).await? {
             return Err("not found; see mesh services, mesh instances and mesh routes".into());
         }
         cx.say(format_args!("{done}"));

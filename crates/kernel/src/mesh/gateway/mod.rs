@@ -38,6 +38,9 @@ use crate::net::http2::Http2;
 use crate::net::stream::{ServicePorts, Streams};
 use crate::net::tcp::Audience;
 
+/// The table of the system keyspace that holds services, instances and routes.
+const TABLE: &str = "mesh";
+
 limits! {
     /// Services of the mesh.
     SERVICES_MAX = 256;

@@ -7,7 +7,6 @@ use crate::base::measurement::Visit;
 use crate::base::metric::Usage;
 use crate::base::time::{Duration, Instant};
 use crate::cluster::database::Database;
-use crate::cluster::store::state::SERVICES;
 use crate::mesh::group::Group;
 use crate::mesh::overview::Groups;
 use crate::net::directory::Listings;
@@ -37,7 +36,7 @@ impl Gateway {
 
     /// Learns what has changed in the store. While that cannot be read, all stays as it was.
     fn learn(&mut self, around: &Around) {
-        let Some((version, hash)) = around.get::<Database>().hash(SERVICES) else {
+        let Some((version, hash)) = around.get::<Database>().table(super::TABLE) else {
             return;
         };
         let directory = &around.get::<Network>().directory;

@@ -8,7 +8,7 @@ use super::{REPLICAS_MAX, SCHEDULED_SERVICES_MAX, SERVED_REPLICAS_MAX, Scheduler
 use crate::base::report::Report;
 use crate::base::subject::Subject;
 use crate::base::time::Duration;
-use crate::cluster::database::{self, Database};
+use crate::cluster::database::{self, Database, Update};
 use crate::storage::commands::files;
 use crate::subsystem::*;
 use crate::workloads::containers::{self, compose};
@@ -63,16 +63,13 @@ pub fn state(around: &mut Around) -> &State {
     &around.get::<Scheduler>().state
 }
 
-pub async fn store(cx: &mut Cx, request: Vec<u8>) -> Result<(), Failure> {
-    let reply = database::ask(cx, request).await?;
+pub async fn store(cx: &mut Cx, request: Update) -> Result<(), Failure> {
+    database::update(cx, request).await?;
     cx.with(|around, _| around.with(Scheduler::round));
-    match reply.strip_prefix(b"-") {
-        Some(error) => Err(String::from_utf8_lossy(error.trim_ascii()).into()),
-        None => Ok(()),
-    }
+    Ok(())
 }
 
-pub fn storing(request: Vec<u8>, done: String) -> Result<Then, Failure> {
+pub fn storing(request: Update, done: String) -> Result<Then, Failure> {
     Ok(Then::wait(LIMIT, async move |mut cx| {
         store(&mut cx, request).await?;
         cx.say(format_args!("{done}"));
@@ -211,7 +208,7 @@ fn revise(state: &State, description: &Description, revision: u32) -> (Service, 
     (Service { replicas, template }, verb)
 }
 
-fn set_service(state: &State, name: &str, service: Service) -> Result<Vec<u8>, Failure> {
+fn set_service(state: &State, name: &str, service: Service) -> Result<Update, Failure> {
     let others = state
         .wishes
         .services

@@ -1,22 +1,21 @@
-//! The scheduler's state in the replicated store: three hashes.
+//! The scheduler's state in the system keyspace: three tables.
 //!
-//! A plan is a field named by its number, written with `HSETNX`, and only the highest number counts. So of two leaders
+//! A plan is a field named by its number, never overwritten, and only the highest number counts. So of two leaders
 //! that build on the same plan, one loses, and a late write changes nothing.
 
 use super::lease::Leases;
 use super::state::{NodeNumber, NodeReport, Plan, Policy, ReplicaId, Service, State, Wishes};
 use crate::base::time::Instant;
-use crate::cluster::database::{self, Database};
-use crate::cluster::store::state::SCHEDULE;
+use crate::cluster::database::{Condition, Database, Update};
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use alloc::{format, vec};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-const WISHES: &[u8] = SCHEDULE[0];
-const PLANS: &[u8] = SCHEDULE[1];
-const REPORTS: &[u8] = SCHEDULE[2];
+const WISHES: &str = "schedule:wishes";
+const PLANS: &str = "schedule:plans";
+const REPORTS: &str = "schedule:reports";
 /// The first byte of every value. Change it with the types in `state.rs`.
 const FORMAT: u8 = 2;
 
@@ -41,12 +40,12 @@ impl Wish {
         }
     }
 
-    pub fn set(&self) -> Vec<u8> {
-        database::request(&[b"HSET", WISHES, self.field().as_bytes(), &encode(self)])
+    pub fn set(&self) -> Update {
+        Update::new(WISHES).put(&self.field(), encode(self))
     }
 
-    pub fn delete(&self) -> Vec<u8> {
-        database::request(&[b"HDEL", WISHES, self.field().as_bytes()])
+    pub fn delete(&self) -> Update {
+        Update::new(WISHES).delete(&self.field())
     }
 
     fn add_to(self, wishes: &mut Wishes) {
@@ -60,22 +59,16 @@ impl Wish {
     }
 }
 
-pub fn set_plan(plan: &Plan) -> Vec<u8> {
-    database::request(&[
-        b"HSETNX",
-        PLANS,
-        plan.number.to_string().as_bytes(),
-        &encode(plan),
-    ])
+pub fn set_plan(plan: &Plan) -> Update {
+    let field = plan.number.to_string();
+    Update::new(PLANS)
+        .require(&field, Condition::Absent)
+        .put(&field, encode(plan))
 }
 
-pub fn set_report(node: NodeNumber, beat: u64, report: &NodeReport) -> Vec<u8> {
-    database::request(&[
-        b"HSET",
-        REPORTS,
-        node.to_string().as_bytes(),
-        &encode(&(node, beat, report, report.machine_bytes)),
-    ])
+pub fn set_report(node: NodeNumber, beat: u64, report: &NodeReport) -> Update {
+    let value = encode(&(node, beat, report, report.machine_bytes));
+    Update::new(REPORTS).put(&node.to_string(), value)
 }
 
 pub fn encode(value: &impl Serialize) -> Vec<u8> {
@@ -106,7 +99,7 @@ impl Reader {
         state: &mut State,
         leases: &mut Leases,
     ) -> Option<bool> {
-        let hashes = SCHEDULE.map(|key| database.hash(key).unwrap_or_default());
+        let hashes = [WISHES, PLANS, REPORTS].map(|name| database.table(name).unwrap_or_default());
         let [wishes, plans, reports] = [0, 1, 2].map(|index| {
             let (version, hash) = hashes[index];
             (version != self.versions[index]).then(|| hash.into_iter().flat_map(|it| it.iter()))
@@ -147,13 +140,9 @@ impl Reader {
     }
 
     /// A request that deletes one field that nobody needs any more.
-    pub fn garbage(&self, state: &State) -> Option<Vec<u8>> {
+    pub fn garbage(&self, state: &State) -> Option<Update> {
         if let Some(number) = self.superseded {
-            return Some(database::request(&[
-                b"HDEL",
-                PLANS,
-                number.to_string().as_bytes(),
-            ]));
+            return Some(Update::new(PLANS).delete(&number.to_string()));
         }
         let is_gone = |id: &ReplicaId| state.plan.replicas.iter().all(|it| it.id != *id);
         let Wishes {

@@ -15,11 +15,11 @@ use crate::base::measurement::{Value, Visit, hand_out};
 use crate::base::metric::Usage;
 use crate::base::time::{Duration, Instant};
 use crate::cluster::Cluster;
-use crate::cluster::database::Database;
+use crate::cluster::database::{Database, SystemResult, Update};
 use crate::net::directory::Listings;
 use crate::net::network::Network;
 use crate::net::packet::Endpoint;
-use crate::subsystem::{Answer, Around, Entry, Reply, Subsystem, question};
+use crate::subsystem::{Answer, Around, Entry, Reply, Subsystem};
 use alloc::boxed::Box;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -78,7 +78,7 @@ pub struct Scheduler {
     due: Option<Instant>,
     is_active: bool,
     reported: Option<(Instant, NodeReport)>,
-    reporting: Option<Answer<Vec<u8>>>,
+    reporting: Option<Answer<SystemResult>>,
     planning: Planning,
     /// The state has changed since a plan was last computed.
     is_stale: bool,
@@ -90,7 +90,7 @@ enum Planning {
     #[default]
     Idle,
     Computing(Answer<Option<Plan>>),
-    Writing(Answer<Vec<u8>>),
+    Writing(Answer<SystemResult>),
 }
 
 /// A machine outside of any cluster is its own node 1.
@@ -301,14 +301,12 @@ impl Scheduler {
     }
 
     /// Has the store answered, one way or the other?
-    fn is_written(&mut self, answer: &Answer<Vec<u8>>) -> bool {
+    fn is_written(&mut self, answer: &Answer<SystemResult>) -> bool {
         let Some(reply) = answer.take() else {
             return false;
         };
         self.problem = match reply {
-            Ok(reply) => reply
-                .strip_prefix(b"-")
-                .map(|why| String::from_utf8_lossy(why.trim_ascii()).into()),
+            Ok(result) => result.err().map(|error| error.to_string()),
             Err(_) => Some("the store is not available; see raft status".into()),
         };
         self.counters.writes_failed += u64::from(self.problem.is_some());
@@ -316,11 +314,8 @@ impl Scheduler {
     }
 }
 
-fn write(request: Vec<u8>, around: &mut Around) -> Answer<Vec<u8>> {
-    let (reply, answer) = question();
-    // A refusal drops the reply, and the answer says so.
-    let _ = around.get_mut::<Database>().ask(request, None, reply);
-    answer
+fn write(update: Update, around: &mut Around) -> Answer<SystemResult> {
+    around.get_mut::<Database>().update(update)
 }
 
 /// During a migration, its two nodes know better than the plan where the address is.

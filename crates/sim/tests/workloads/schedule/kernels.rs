@@ -127,6 +127,31 @@ fn an_exclusive_container_is_replaced_within_5_s_and_never_runs_twice() {
 }
 
 #[test]
+fn the_control_plane_works_with_a_full_store() {
+    let mut world = cluster(&Segment::new(0));
+    let lost = watch(&mut world, None);
+    let other = (lost + 1) % 3;
+    let mut answers = (0..).map(|key| world.ask(other, &format!("kv set {key} {key:0150}")));
+    assert!(
+        answers
+            .find(|it| !it.has_succeeded)
+            .unwrap()
+            .text
+            .contains("OOM")
+    );
+    for line in [
+        "raft token",
+        "mesh register web 10.77.0.2:80",
+        "diststore start",
+        "diststore put notes/monday milk",
+    ] {
+        world.answer_of(other, line);
+    }
+    world.crash(lost);
+    assert_ne!(watch(&mut world, Some(lost)), lost);
+}
+
+#[test]
 fn without_a_disk_the_error_names_the_disk() {
     let mut world = World::single(Settings {
         command_line: "shell=framed".into(),

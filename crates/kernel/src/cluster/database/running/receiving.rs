@@ -28,10 +28,14 @@ impl Running {
             // What is not understood is counted there.
             let _ = raft.receive(now, NodeId(from), message);
         }
+        self.system.flush(now, raft, cluster, |raft, entry| {
+            propose(raft, entry, facts, prng).is_some()
+        });
         let mut reply = Vec::new();
         while let Some((from, message)) = cluster.take(Channel::Store) {
             let node = NodeId(from);
             match Message::parse(message) {
+                Ok(Message::Write(entry)) if self.system.maybe_accept(entry) => {}
                 // Whoever sent it sends it again when it does not come back as an entry.
                 Ok(Message::Write(entry)) => {
                     let entry = entry.to_vec();

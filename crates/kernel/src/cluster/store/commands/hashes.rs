@@ -7,8 +7,9 @@ use crate::cluster::store::arguments::Arguments;
 use crate::cluster::store::number::{float, integer};
 use crate::cluster::store::refusal::Refusal;
 use crate::cluster::store::resp::Reply;
+use crate::cluster::store::state::legacy::DISTSTORE;
 use crate::cluster::store::state::value::Hash;
-use crate::cluster::store::state::{DISTSTORE, Reading, Writing};
+use crate::cluster::store::state::{Reading, Writing};
 
 pub const ROWS: &[Command] = &[
     grow("hset", -4, KEY, |to, words, reply| {
@@ -37,7 +38,7 @@ pub const ROWS: &[Command] = &[
     read("hscan", -3, KEY, scan),
     write("rayos.hswap", -3, KEY, swap)
         .since(4)
-        .note("changes the catalog of distributed storage; not for clients"),
+        .note("only replays the logs of earlier versions"),
 ];
 
 /// The key, a number of conditions, then fields with values: first those that must be there, then those to set. An empty
@@ -45,7 +46,7 @@ pub const ROWS: &[Command] = &[
 fn swap(to: &mut Writing<'_>, words: Arguments<'_>, reply: &mut Reply<'_>) -> Result<(), Refusal> {
     let count = usize::try_from(integer(words.at(2))?)
         .ok()
-        .filter(|_| words.at(1) == DISTSTORE)
+        .filter(|_| to.is_legacy() && words.at(1) == DISTSTORE)
         .ok_or(Refusal::Syntax)?;
     let pairs = || words.after(3).zip(words.after(4)).step_by(2);
     let hash = to.get::<Hash>(DISTSTORE)?;

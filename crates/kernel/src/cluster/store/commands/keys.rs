@@ -35,7 +35,7 @@ pub const ROWS: &[Command] = &[
     read("scan", -2, NO_KEY, scan),
     read("randomkey", 1, NO_KEY, random),
     read("dbsize", 1, NO_KEY, |from, _, reply| {
-        reply.count(from.count());
+        reply.count(from.keys.len());
         Ok(())
     }),
     write("flushdb", -1, NO_KEY, |to, words, reply| {
@@ -102,7 +102,7 @@ fn keys(from: &Reading<'_>, words: Arguments<'_>, reply: &mut Reply<'_>) -> Resu
             .keys
             .items()
             .iter()
-            .filter(|(name, item)| from.is_listed(name, item));
+            .filter(|(_, item)| from.is_listed(item));
         let matching = live.filter(|(name, _)| glob::is_match(words.at(1), name));
         matching.map(|(name, _)| reply.bulk(name)).count()
     });
@@ -113,7 +113,7 @@ fn scan(from: &Reading<'_>, words: Arguments<'_>, reply: &mut Reply<'_>) -> Resu
     let scan = Scan::parse(words.after(1), false, true)?;
     scan.run(Some(from.keys.items()), reply, |name, item, reply| {
         let is_wanted = scan.kind.is_none_or(|kind| is(kind, item.value.kind()));
-        if !from.is_listed(name, item) || !is_wanted {
+        if !from.is_listed(item) || !is_wanted {
             return 0;
         }
         reply.bulk(name);
@@ -127,7 +127,7 @@ fn random(from: &Reading<'_>, _: Arguments<'_>, reply: &mut Reply<'_>) -> Result
     let mut prng = Prng::new(from.seed);
     let mut picks = (0..TRIES).filter_map(|_| from.keys.items().pick(&mut prng));
     let live = picks
-        .find(|(name, item)| from.is_listed(name, item))
+        .find(|(_, item)| from.is_listed(item))
         .map(|(name, _)| name.to_vec());
     reply.bulk_or_null(live.as_deref());
     Ok(())

@@ -5,7 +5,6 @@ use crate::cluster::store::STORE_COMMAND_BYTES_MAX;
 use crate::cluster::store::arguments::Arguments;
 use crate::cluster::store::commands::{self, Command};
 use crate::cluster::store::resp::{Protocol, Request};
-use crate::cluster::store::state::is_private;
 use alloc::string::String;
 
 impl Session {
@@ -26,9 +25,9 @@ impl Session {
         if node.password.is_some() && !self.is_authenticated && !connection::is_open(command) {
             return Err("NOAUTH Authentication required.".into());
         }
-        // Whoever may store data may not therefore run programs.
-        if self.peer.is_some() && words.into_iter().any(is_private) {
-            return Err("NOPERM No permissions to access a key".into());
+        // A client could otherwise interrupt an operator's restore.
+        if self.peer.is_some() && command.name.starts_with("rayos.") {
+            return Err("NOPERM this command is not available to clients".into());
         }
         command
             .check(words.len())

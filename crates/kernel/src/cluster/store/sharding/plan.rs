@@ -211,7 +211,7 @@ impl<'a> Plan<'a> {
 
     /// Runs the commands on the gathered values, and adds the changes to the participants' work.
     pub fn compute(&mut self, items: &[u8], stamp: Stamp) -> Option<()> {
-        let (mut state, database) = (State::default(), self.database);
+        let (mut state, database) = (State::migrated(), self.database);
         state.load(database, items).ok()?;
         let keys = core::mem::take(&mut self.gathered);
         let version = |state: &State, key| state.version(database, key, stamp.now_ms);

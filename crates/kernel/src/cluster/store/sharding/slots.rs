@@ -21,7 +21,7 @@ pub fn slot_of(key: &[u8]) -> usize {
     usize::from(crc) % SLOTS
 }
 
-/// `None` for the kernel's own keys, which stay in the first shard because every node has that one.
+/// `None` for keys that stay in the first shard, where existing stores have them: the prefix was once the kernel's.
 pub fn block_of(key: &[u8]) -> Option<usize> {
     (!key.starts_with(b"rayos:")).then(|| slot_of(key) / BLOCK_SLOTS)
 }

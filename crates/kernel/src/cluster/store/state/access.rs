@@ -1,30 +1,11 @@
 //! What a command sees of the data, and how it changes it.
 
-use super::State;
 use super::keyspace::Keyspace;
+use super::system::SYSTEM;
 use super::value::{Item, Stored, Value};
+use super::{State, legacy};
 use crate::cluster::store::clients::Clients;
 use crate::cluster::store::refusal::Refusal;
-use alloc::vec::Vec;
-
-/// The services of the mesh, which outlive `FLUSHALL`.
-pub const SERVICES: &[u8] = b"rayos:mesh";
-/// The scheduler's wishes, plans and reports. They outlive `FLUSHALL`, too, and clients may not name them.
-pub const SCHEDULE: [&[u8]; 3] = [
-    b"rayos:schedule:wishes",
-    b"rayos:schedule:plans",
-    b"rayos:schedule:reports",
-];
-
-/// The catalog of distributed storage. It is as private, and outlives a restore: the disks do not go back in time.
-pub const DISTSTORE: &[u8] = b"rayos:diststore";
-
-/// Clients may not name these keys, and do not see them.
-const PRIVATE: [&[u8]; 4] = [SCHEDULE[0], SCHEDULE[1], SCHEDULE[2], DISTSTORE];
-
-pub fn is_private(key: &[u8]) -> bool {
-    PRIVATE.contains(&key)
-}
 
 /// The database of the client, at the time of the command.
 pub struct Reading<'a> {
@@ -41,13 +22,8 @@ impl<'a> Reading<'a> {
     }
 
     /// Do `KEYS` and its like show it?
-    pub fn is_listed(&self, key: &[u8], item: &Item) -> bool {
-        item.expires > self.now && !is_private(key)
-    }
-
-    /// How many keys clients have.
-    pub fn count(&self) -> usize {
-        self.keys.len() - PRIVATE.iter().filter_map(|key| self.item(key)).count()
+    pub const fn is_listed(&self, item: &Item) -> bool {
+        item.expires > self.now
     }
 
     /// The value of a key, which must be of this kind.
@@ -121,11 +97,19 @@ impl Writing<'_> {
     }
 
     pub fn clear(&mut self) {
-        clear(self.keys());
+        self.clear_database(self.database.into());
     }
 
     pub fn clear_all(&mut self) {
-        self.state.databases.iter_mut().for_each(clear);
+        (0..SYSTEM).for_each(|number| self.clear_database(number));
+    }
+
+    fn clear_database(&mut self, number: usize) {
+        let keys = &mut self.state.databases[number];
+        match self.state.is_migrated {
+            true => keys.clear(),
+            false => legacy::clear(keys),
+        }
     }
 
     fn keys(&mut self) -> &mut Keyspace {
@@ -141,17 +125,5 @@ impl Writing<'_> {
             let elements = item.value.len();
             self.clients.wake(self.database, key, elements);
         }
-    }
-}
-
-/// Deletes what clients have stored.
-fn clear(keys: &mut Keyspace) {
-    let own = PRIVATE.into_iter().chain([SERVICES]);
-    let kept: Vec<_> = own
-        .filter_map(|key| Some((key, keys.remove(key)?)))
-        .collect();
-    keys.clear();
-    for (key, item) in kept {
-        keys.put(key, item.value, item.expires);
     }
 }

@@ -3,8 +3,10 @@
 //! It is a part of the replicated data, so that all nodes replace theirs with the same entry.
 
 use super::restore::{Restore, RestoreError};
+use super::system::SYSTEM;
 use super::value::Value;
-use super::{DISTSTORE, State, Writing};
+use super::{Keyspace, State, Writing, legacy, snapshot};
+use crate::cluster::store::clients::Clients;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
@@ -55,52 +57,60 @@ impl Writing<'_> {
         Ok(())
     }
 
-    /// Replaces all data by a backup of which so many bytes have come, or changes nothing. Returns the number of keys.
+    /// Replaces the clients' data, but never the system keyspace. Returns the number of keys.
     pub fn restore(&mut self, name: i64, bytes: usize) -> Result<usize, RestoreError> {
-        self.state.incoming_of(name, bytes)?;
-        let incoming = self.state.incoming.take().unwrap_or_default();
-        // The last write takes a full store a little over its quota, and its backup has to fit again.
-        let margin = if self.version < 3 { 0 } else { self.quota / 8 };
-        let mut restore = Restore::in_place_of(self.state, self.quota.saturating_add(margin));
-        for piece in incoming.pieces {
-            restore.push(&piece)?;
-        }
-        let restored = restore.finish()?;
-        let databases = self.state.databases.iter_mut();
-        for (database, restored) in databases.zip(restored.databases) {
-            let catalog = database.remove(DISTSTORE);
-            database.replace(restored);
-            database.remove(DISTSTORE);
-            if let Some(item) = catalog {
-                database.put(DISTSTORE, item.value, item.expires);
-            }
-        }
-        self.wake_all();
-        Ok(self.state.replaceable_keys())
-    }
-
-    /// Tells clients that wait for elements of whatever key.
-    fn wake_all(&mut self) {
-        if !self.clients.is_waiting() {
-            return;
-        }
-        for (number, keys) in self.state.databases.iter().enumerate() {
-            for (key, item) in keys.items().iter() {
-                if let Value::List(_) | Value::Sorted(_) = item.value {
-                    self.clients.wake(number as u8, key, item.value.len());
-                }
-            }
-        }
+        self.state
+            .restore((name, bytes), (self.quota, self.version), self.clients)?;
+        Ok(self.state.keys())
     }
 }
 
 impl State {
-    /// The keys of all databases, except the catalog, which outlives a restore.
-    pub fn replaceable_keys(&self) -> usize {
-        let databases = self.databases.iter();
-        databases
-            .map(|it| it.len() - usize::from(it.items().get(DISTSTORE).is_some()))
-            .sum()
+    /// Replaces the clients' data by a complete backup, or changes nothing. Returns the backup's system keyspace.
+    pub(super) fn restore(
+        &mut self,
+        (name, bytes): (i64, usize),
+        (quota, version): (u64, u8),
+        clients: &mut Clients,
+    ) -> Result<Keyspace, RestoreError> {
+        self.incoming_of(name, bytes)?;
+        let incoming = self.incoming.take().unwrap_or_default();
+        // The last write takes a full store a little over its quota, and its backup has to fit again.
+        let margin = if version < 3 { 0 } else { quota / 8 };
+        let mut restore = Restore::in_place_of(self, quota.saturating_add(margin));
+        for piece in incoming.pieces {
+            restore.push(&piece)?;
+        }
+        let mut restored = restore.finish()?;
+        if self.is_migrated {
+            restored.migrate();
+        } else if restored.is_migrated {
+            // The version that wrote this entry refuses such a backup.
+            return Err(RestoreError::Version(snapshot::VERSION));
+        }
+        let [databases @ .., tables] = restored.databases;
+        for (database, restored) in self.databases.iter_mut().zip(databases) {
+            match self.is_migrated {
+                true => database.replace(restored),
+                false => legacy::replace(database, restored),
+            }
+        }
+        self.wake_all(clients);
+        Ok(tables)
+    }
+
+    /// Tells clients that wait for elements of whatever key.
+    fn wake_all(&self, clients: &mut Clients) {
+        if !clients.is_waiting() {
+            return;
+        }
+        for (number, keys) in self.databases[..SYSTEM].iter().enumerate() {
+            for (key, item) in keys.items().iter() {
+                if let Value::List(_) | Value::Sorted(_) = item.value {
+                    clients.wake(number as u8, key, item.value.len());
+                }
+            }
+        }
     }
 
     /// The backup with that name, if all before `at` has come.

@@ -6,6 +6,7 @@
 mod access;
 mod incoming;
 mod keyspace;
+pub(super) mod legacy;
 pub mod list;
 mod noted;
 mod participant;
@@ -13,11 +14,12 @@ mod restore;
 mod shard;
 mod snapshot;
 pub mod sorted;
+pub mod system;
 pub mod table;
 mod transfer;
 pub mod value;
 
-pub use access::{DISTSTORE, Reading, SCHEDULE, SERVICES, Writing, is_private};
+pub use access::{Reading, Writing};
 pub use keyspace::Keyspace;
 pub use participant::Transactions;
 pub use restore::{Restore, RestoreError};
@@ -36,13 +38,17 @@ use super::{
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use incoming::Incoming;
+use system::{SYSTEM, SystemResult};
 
 /// Replies and work of a transaction, which cannot be cut; the commands behind that are refused.
 const TRANSACTION_WEIGHT_MAX: usize = 4 * STORE_REPLY_BYTES_MAX;
 
 #[derive(Default)]
 pub struct State {
-    databases: [Keyspace; STORE_DATABASES],
+    /// The kernel's state has left database 0 (`legacy.rs`).
+    is_migrated: bool,
+    /// Those of the clients, then the system keyspace.
+    databases: [Keyspace; STORE_DATABASES + 1],
     /// The latest time of an entry; it never goes back, even if the next leader's clock is behind.
     clock: u64,
     parts: Parts,
@@ -56,6 +62,8 @@ pub struct State {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 #[must_use]
 pub struct Executed {
+    /// The result of a system entry.
+    pub system: Option<SystemResult>,
     /// Commands that were executed. The others have to come again, because the replies became too long.
     pub commands: usize,
     /// Those that answered with an error.
@@ -87,7 +95,7 @@ impl State {
                 Ok(Executed {
                     commands: 1,
                     refused: 1,
-                    is_deferred: false,
+                    ..Executed::default()
                 })
             }
             None => Ok(Executed::default()),
@@ -117,6 +125,13 @@ impl State {
     ) -> Result<Executed, BadEntry> {
         self.clock = self.clock.max(entry.stamp.now_ms);
         self.expire();
+        self.migrate_before(&entry);
+        if entry.is_system {
+            return Ok(Executed {
+                system: Some(self.apply_system(&entry, clients)?),
+                ..Executed::default()
+            });
+        }
         let mut executed = Executed::default();
         let mut reply = Reply::new(entry.protocol, out);
         if entry.is_transaction {
@@ -175,7 +190,10 @@ impl State {
             let mark = reply.begin();
             let reading = self.reading(entry.database, stamp, executed.commands);
             let result = command.and_then(|command| match command.run {
-                Run::Read(run) => run(&reading, words, &mut reply),
+                Run::Read(run) => {
+                    self.check_legacy_read(words)?;
+                    run(&reading, words, &mut reply)
+                }
                 Run::Write(_) | Run::Session(_) => {
                     Err(Refusal::Other("ERR only reads are possible here"))
                 }
@@ -194,18 +212,19 @@ impl State {
     }
 
     pub fn keys(&self) -> usize {
-        self.databases.iter().map(Keyspace::len).sum()
+        self.databases[..SYSTEM].iter().map(Keyspace::len).sum()
     }
 
     /// When the leader should propose `entry::expire()`, in milliseconds since 1970.
     pub fn next_expiry(&self) -> Option<u64> {
         let keys = self.databases.iter().filter_map(Keyspace::next_expiry);
         keys.chain(self.incoming.as_ref().map(Incoming::expires))
+            .chain(self.needs_migration().then_some(0))
             .min()
     }
 
     pub fn database(&self, number: u8) -> Option<&Keyspace> {
-        self.databases.get(usize::from(number))
+        self.databases[..SYSTEM].get(usize::from(number))
     }
 
     /// The number of the key's last change, 0 if there is no such key.

@@ -5,7 +5,7 @@
 
 use super::State;
 use super::table::Weight;
-use crate::cluster::store::entry::{BadEntry, Entry};
+use crate::cluster::store::entry::{BadEntry, Entry, SYSTEM_VERSION};
 use crate::cluster::store::sharding::{
     Answer, Blob, Blocks, ShardId, TransactionId, Work, block_of, keys_of,
 };
@@ -33,9 +33,12 @@ impl Transactions {
     }
 
     pub(super) fn blocks(&self, entry: &Entry<'_>) -> bool {
-        // The kernel's keys do not wait for a client's `FLUSHALL`.
-        let is_locked =
-            |key| self.locks.contains(key) || self.is_all_locked && block_of(key).is_some();
+        // Old logs have the kernel's keys in no block, and those did not wait for `FLUSHALL`.
+        let is_locked = |key| {
+            self.locks.contains(key)
+                || self.is_all_locked
+                    && (entry.version >= SYSTEM_VERSION || block_of(key).is_some())
+        };
         !self.prepared.is_empty() && (entry.keys().any(is_locked) || entry.is_global())
     }
 
@@ -120,6 +123,7 @@ impl State {
         wants_items: bool,
     ) -> Result<Answer, BadEntry> {
         let (entry, mut items) = (Entry::parse(&work.entry.0)?, Blob::default());
+        self.migrate_before(&entry);
         if wants_items {
             let keys = || entry.commands.flat_map(keys_of);
             let values =

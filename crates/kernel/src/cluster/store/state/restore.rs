@@ -4,9 +4,10 @@ use super::State;
 use super::incoming::Incoming;
 use super::list::{End, List};
 use super::snapshot::{
-    DATABASE, ELEMENT, END, HEADER_BYTES, KEY, MAGIC, PART, PIECE, SHARD, VERSION,
+    DATABASE, ELEMENT, END, HEADER_BYTES, KEY, LEGACY_VERSION, MAGIC, PART, PIECE, SHARD, VERSION,
 };
 use super::sorted::Sorted;
+use super::system::SYSTEM;
 use super::table::{Table, Weight};
 use super::value::{Bytes, Hash, Item, Set, Stored, Value};
 use crate::base::crc32c;
@@ -145,6 +146,7 @@ impl Restore {
         if self.room.is_none() {
             self.state.clock = u64::from_le_bytes(take(&mut rest)?);
         }
+        self.state.is_migrated = version > LEGACY_VERSION;
         self.has_header = true;
         Ok(())
     }
@@ -169,6 +171,7 @@ impl Restore {
                 let [number] = take(&mut rest)?;
                 self.database = number.into();
                 let keys = self.state.databases.get_mut(self.database);
+                let keys = keys.filter(|_| self.database < SYSTEM || self.state.is_migrated);
                 let keys = keys.ok_or(RestoreError::Damaged)?;
                 if self.room.is_none() {
                     keys.changes = u64::from_le_bytes(take(&mut rest)?);

@@ -3,7 +3,7 @@
 //! ```text
 //! "rayoskv", version, time        8 + 8 bytes
 //! records                         kind (1), length (4), contents
-//!   database                      number, changes (1 + 8)
+//!   database                      number, changes (1 + 8); number 16 is the system keyspace
 //!   key                           kind of value, expiry, version, number of elements, name (1 + 8 + 8 + 4 + ...)
 //!   element                       its bytes; of a hash with the field and its length in front, of a sorted set the score
 //!   part                          of a long entry that is not complete: node, client, bytes (4 + 8 + ...)
@@ -23,7 +23,9 @@ use crate::cluster::store::STORE_STRING_BYTES_MAX;
 use alloc::vec::Vec;
 
 pub(super) const MAGIC: &[u8; 7] = b"rayoskv";
-pub(super) const VERSION: u8 = 3;
+pub(super) const VERSION: u8 = 4;
+/// The last version without the system keyspace.
+pub(super) const LEGACY_VERSION: u8 = 3;
 /// Is not that of a shard.
 const UNSPLIT_VERSION: u8 = 2;
 /// Has no pieces of backups. Older nodes know it, so it is written whenever it does.
@@ -85,7 +87,8 @@ impl State {
     pub fn begin_snapshot(&mut self) {
         let mut ready = MAGIC.to_vec();
         ready.push(match (&self.shard, &self.incoming) {
-            (Some(_), _) => VERSION,
+            _ if self.is_migrated => VERSION,
+            (Some(_), _) => LEGACY_VERSION,
             (None, Some(_)) => UNSPLIT_VERSION,
             (None, None) => FIRST_VERSION,
         });

@@ -29,7 +29,7 @@ impl State {
         if items.is_empty() {
             return Ok(());
         }
-        let keys = self.databases.get_mut(usize::from(database));
+        let keys = self.databases[..STORE_DATABASES].get_mut(usize::from(database));
         let (keys, items) = keys.zip(Restore::items(items)).ok_or(BadEntry::Malformed)?;
         for (key, item) in items.into_entries() {
             keys.put(&key, item.value, item.expires);
@@ -106,7 +106,7 @@ impl State {
             return Ok(Answer::Busy);
         }
         self.clock = self.clock.max(piece.clock);
-        for keys in &mut self.databases {
+        for keys in &mut self.databases[..STORE_DATABASES] {
             keys.changes = keys.changes.max(piece.version);
         }
         self.load(piece.database, &piece.items.0)?;
@@ -123,7 +123,7 @@ impl State {
 
     pub(super) fn release(&mut self, transfer: &Transfer) -> Answer {
         if self.maybe_end(transfer) {
-            for keys in &mut self.databases {
+            for keys in &mut self.databases[..STORE_DATABASES] {
                 let gone = keys
                     .items
                     .iter()

@@ -178,38 +178,11 @@ fn a_node_that_gets_a_snapshot_in_the_middle_of_a_restore_ends_it_as_the_others(
 }
 
 #[test]
-fn nodes_that_do_not_know_backups_stop_only_where_there_is_one() {
+fn nodes_without_work_limits_stop_instead_of_diverging() {
     let mut rig = Rig::new();
     let client = rig.connect();
     rig.ask(client, "SET a 1\r\nRAYOS.RESTORE 1 0");
     rig.ask(client, "SET a 1");
     let versions: Vec<u8> = rig.log.iter().map(|entry| entry[0]).collect();
-    assert_eq!(versions, [3, 1]);
-}
-
-#[test]
-fn the_catalog_of_distributed_storage_changes_whole_and_is_out_of_reach_of_clients() {
-    let mut rig = Rig::new();
-    let (kernel, client) = (rig.connect(), rig.connect());
-    rig.sessions.get_mut(&client).unwrap().peer = "10.0.0.1:1".parse().ok();
-    let swap =
-        |rig: &mut Rig, by, rest| rig.ask(by, &format!("RAYOS.HSWAP rayos:diststore {rest}"));
-    assert_eq!(swap(&mut rig, kernel, "1 a '' a 1 b 2"), ":1");
-    assert_eq!(swap(&mut rig, kernel, "2 a 1 b 3 a 9"), ":0");
-    assert!(swap(&mut rig, client, "0 a 9").starts_with("-NOPERM"));
-    assert!(
-        rig.ask(client, "RAYOS.HSWAP other 0 a 9")
-            .starts_with("-ERR")
-    );
-    assert_eq!(rig.ask(client, "FLUSHALL"), "+OK");
-    assert_eq!(
-        rig.ask(client, "KEYS *\r\nSCAN 0\r\nDBSIZE\r\nRANDOMKEY"),
-        "*0 *2 $1 0 *0 :0 $-1"
-    );
-    let backup = snapshot(&mut filled().state, PIECE);
-    assert_eq!(load(&mut rig, kernel, &backup), ":8");
-    rig.quota = 1;
-    assert!(swap(&mut rig, kernel, "0 c 3").starts_with("-OOM"));
-    assert_eq!(swap(&mut rig, kernel, "1 a 1 a 4 b ''"), ":1");
-    assert_eq!(rig.ask(kernel, "HVALS rayos:diststore"), "*1 $1 4");
+    assert_eq!(versions, [5, 5]);
 }

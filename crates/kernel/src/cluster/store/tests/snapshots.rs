@@ -309,14 +309,3 @@ fn long_work_is_cut_and_a_transaction_of_it_ends() {
     let reply = rig.ask(client, "EXEC");
     assert!(reply.starts_with("*100 :2") && reply.ends_with("this command was not executed"));
 }
-
-#[test]
-fn services_of_the_mesh_outlive_a_flush() {
-    let mut rig = Rig::new();
-    let client = rig.connect();
-    for flush in ["FLUSHDB", "FLUSHALL"] {
-        rig.ask(client, "HSET rayos:mesh a b\r\nSET x 1");
-        let line = format!("{flush}\r\nEXISTS x\r\nHGET rayos:mesh a");
-        assert_eq!(rig.ask(client, &line), "+OK :0 $1 b");
-    }
-}

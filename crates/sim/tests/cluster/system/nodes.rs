@@ -1,0 +1,190 @@
+//! Whole nodes with hostile clients over TCP.
+
+use rayos_kernel::base::time::{Duration, Instant};
+use rayos_sim::peer::Peer;
+use rayos_sim::segment::Segment;
+use rayos_sim::{DiskSettings, Host, Settings, World};
+use smoltcp::iface::SocketHandle;
+use smoltcp::socket::tcp::{Socket, SocketBuffer};
+
+struct Client(Peer);
+
+impl Host for Client {
+    fn poll(&mut self, now: Instant) {
+        self.0.poll(now);
+    }
+
+    fn next_event(&mut self) -> Option<Instant> {
+        self.0.next_event()
+    }
+}
+
+struct Lab {
+    world: World,
+    client: Client,
+}
+
+impl Lab {
+    fn new(nodes: u8, settings: &str) -> Self {
+        let lan = Segment::new(0);
+        let machine = |node: u8| Settings {
+            seed: node.into(),
+            command_line: format!(
+                "shell=framed ip=off node={node} cluster-key=scenario-key founders={nodes} {settings}"
+            ),
+            disks: vec![DiskSettings::ssd(64)],
+            segments: vec![Segment::new(node.into()), lan.clone()],
+            ..Settings::default()
+        };
+        let mut world = World::new((1..=nodes).map(machine).collect());
+        world.run_for(Duration::from_secs(1));
+        (0..nodes).for_each(|node| world.lay_out(node.into(), "disk0"));
+        world.run_for(Duration::from_secs(3));
+        let mut client = Client(Peer::new(&lan, 99, &[([10, 77, 0, 99].into(), 24)], 1500));
+        client.poll(world.now());
+        Self { world, client }
+    }
+
+    fn wait(&mut self, millis: u64) {
+        self.world
+            .run_with(&mut self.client, Duration::from_millis(millis), |_, _| {
+                false
+            });
+    }
+
+    fn send(&mut self, (node, port): (u8, u16), text: &str) -> SocketHandle {
+        let buffer = || SocketBuffer::new(vec![0; 256 << 10]);
+        let handle = self.client.0.connect(
+            Socket::new(buffer(), buffer()),
+            ([10, 77, 0, node], port).into(),
+        );
+        self.wait(5);
+        self.client
+            .0
+            .socket(handle)
+            .send_slice(text.as_bytes())
+            .unwrap();
+        handle
+    }
+
+    fn ask(&mut self, port: u16, text: &str) -> String {
+        let handle = self.send((1, port), text);
+        self.wait(200);
+        let read = |bytes: &mut [u8]| (bytes.len(), String::from_utf8_lossy(bytes).into_owned());
+        self.client.0.socket(handle).recv(read).unwrap()
+    }
+
+    fn has_instance(&mut self) -> bool {
+        self.wait(100);
+        self.world
+            .answer_of(0, "mesh instances")
+            .contains("10.77.0.7")
+    }
+}
+
+#[test]
+fn the_token_and_the_store_password_do_not_replace_each_other() {
+    let mut lab = Lab::new(1, "token=correct-horse store-password=battery-staple");
+    for (secret, store, api) in [
+        ("correct-horse", "-WRONGPASS", "HTTP/1.1 200"),
+        ("battery-staple", "+OK", "HTTP/1.1 401"),
+    ] {
+        let reply = lab.ask(6379, &format!("AUTH {secret}\r\n"));
+        assert!(reply.starts_with(store), "{reply}");
+        let reply = lab.ask(80, &format!("GET /api/v1/version HTTP/1.1\r\nHost: 10.77.0.1\r\nAuthorization: Bearer {secret}\r\n\r\n"));
+        assert!(reply.starts_with(api), "{reply}");
+    }
+}
+
+#[test]
+fn without_a_usable_password_the_store_is_closed() {
+    for settings in [
+        "",
+        "token=correct-horse",
+        "token=correct-horse store=open",
+        "token=correct-horse store-password=correct-horse",
+        "store=open store-password=short",
+    ] {
+        let reply = Lab::new(1, settings).ask(6379, "");
+        assert!(
+            reply.starts_with("-DENIED") && reply.contains("store-password"),
+            "{settings}: {reply}"
+        );
+    }
+}
+
+#[test]
+fn no_client_command_reaches_the_mesh() {
+    let mut lab = Lab::new(1, "store=open");
+    lab.world.answer_of(0, "mesh register web 10.77.0.7:80");
+    for shards in [1, 2] {
+        if shards > 1 {
+            lab.world.answer_of(0, "shard resize 2");
+            lab.wait(3000);
+        }
+        for (line, expected) in [
+            ("KEYS *", "*0"),
+            ("DBSIZE", ":0"),
+            ("DEL rayos:mesh mesh", ":0"),
+            ("SELECT 16", "-ERR"),
+            ("RAYOS.RESTORE 1 0", "-NOPERM"),
+            ("HSET rayos:mesh a b", ":1"),
+            ("RENAME rayos:mesh foo", "+OK"),
+            ("FLUSHALL", "+OK"),
+        ] {
+            let reply = lab.ask(6379, &format!("{line}\r\n"));
+            assert!(reply.starts_with(expected), "{line}: {reply}");
+        }
+        assert!(lab.has_instance());
+    }
+}
+
+#[test]
+fn only_raft_restore_restores_the_mesh_and_it_is_audited() {
+    let mut lab = Lab::new(1, "");
+    for line in [
+        "kv backup empty.kv",
+        "mesh register web 10.77.0.7:80",
+        "kv backup all.kv",
+    ] {
+        lab.world.answer_of(0, line);
+    }
+    for (line, has_instance) in [
+        ("kv restore empty.kv", true),
+        ("raft restore empty.kv force", false),
+        ("kv restore all.kv", false),
+        ("raft restore all.kv force", true),
+    ] {
+        lab.world.answer_of(0, line);
+        assert_eq!(lab.has_instance(), has_instance, "{line}");
+    }
+    let trail = lab.world.answer_of(0, "audit tail");
+    assert!(trail.contains("raft restore all.kv force"), "{trail}");
+}
+
+#[test]
+fn a_flood_of_writes_does_not_delay_the_control_plane() {
+    let mut lab = Lab::new(2, "store=open");
+    let set = format!(
+        "*3\r\n$3\r\nSET\r\n$1\r\na\r\n$20000\r\n{}\r\n",
+        "x".repeat(20_000)
+    );
+    let clients: Vec<_> = (0..32)
+        .map(|index| lab.send((1 + index % 2, 6379), ""))
+        .collect();
+    for node in 0..2 {
+        for client in &clients {
+            lab.client
+                .0
+                .socket(*client)
+                .send_slice(set.repeat(4).as_bytes())
+                .unwrap();
+        }
+        lab.wait(5);
+        let start = lab.world.now();
+        lab.world.answer_of(node, "raft token");
+        // A write that the leader drops is resent after a second.
+        let elapsed = lab.world.now().since(start);
+        assert!(elapsed < Duration::from_millis(500), "{elapsed:?}");
+    }
+}

@@ -1,0 +1,149 @@
+//! The system keyspace in the state machine: migration and the reserve.
+
+use rayos_kernel::cluster::store::clients::Clients;
+use rayos_kernel::cluster::store::entry::{self, Draft, FIRST_SYSTEM_CLIENT, Stamp};
+use rayos_kernel::cluster::store::resp::Protocol;
+use rayos_kernel::cluster::store::state::system::{
+    SystemError, SystemRequest, SystemResult, Update,
+};
+use rayos_kernel::cluster::store::state::{Executed, Restore, State};
+
+const QUOTA: u64 = 400_000;
+
+fn apply(state: &mut State, entry: &[u8]) -> Executed {
+    let mut entry = entry.to_vec();
+    entry::stamp(
+        &mut entry,
+        Stamp {
+            quota: QUOTA,
+            ..Stamp::default()
+        },
+    )
+    .unwrap();
+    state.apply(&entry, &mut Clients::default(), None).unwrap()
+}
+
+fn command(line: &str) -> Draft {
+    let mut draft = Draft::new(Protocol::Resp2, 0);
+    draft.push_words(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>());
+    draft
+}
+
+fn draft(update: Update) -> Draft {
+    Draft::system(&SystemRequest::Update {
+        update,
+        reserve: QUOTA / 4,
+    })
+}
+
+fn update(state: &mut State, update: Update) -> SystemResult {
+    apply(state, draft(update).bytes()).system.unwrap()
+}
+
+fn snapshot(state: &mut State) -> Vec<u8> {
+    state.begin_snapshot();
+    std::iter::from_fn(|| state.next_snapshot_piece(100))
+        .flatten()
+        .collect()
+}
+
+fn reload(state: &mut State) -> State {
+    let mut restore = Restore::default();
+    restore.push(&snapshot(state)).unwrap();
+    restore.finish().unwrap()
+}
+
+fn tables(state: &State) -> String {
+    let mut names: Vec<_> = state.table_names().collect();
+    names.sort_unstable();
+    names.join(" ")
+}
+
+fn replay_version_4() -> State {
+    let mut state = State::default();
+    for line in [
+        "HSET rayos:mesh a old",
+        "HSETNX rayos:schedule:plans 1 plan",
+        "RAYOS.HSWAP rayos:diststore 0 key secret",
+        "FLUSHALL",
+        "SET rayos:join:01 good EX 3600",
+        "SET rayos:other 1",
+    ] {
+        let mut entry = command(line).bytes().to_vec();
+        entry[0] = 4;
+        assert_eq!(apply(&mut state, &entry).refused, 0, "{line}");
+    }
+    state
+}
+
+#[test]
+fn old_logs_and_snapshots_are_migrated_once_before_a_client_reaches_them() {
+    let [first, second] = [replay_version_4(), reload(&mut replay_version_4())].map(|mut state| {
+        assert!(state.table("mesh").is_some());
+        assert_eq!(state.next_expiry(), Some(0), "the leader migrates at once");
+        let read = command("HGETALL rayos:diststore");
+        let read = state.read(read.bytes(), Stamp::default(), 1000, &mut Vec::new());
+        assert_eq!(read.unwrap().refused, 1);
+        for _ in 0..2 {
+            let _ = apply(&mut state, command("HSET rayos:mesh a forged").bytes());
+            state = reload(&mut state);
+        }
+        assert_eq!(tables(&state), "diststore join:01 mesh schedule:plans");
+        assert_eq!(**state.table("mesh").unwrap().1.get(b"a").unwrap(), *b"old");
+        assert_eq!((state.keys(), state.next_expiry()), (2, Some(3_600_000)));
+        snapshot(&mut state)
+    });
+    assert_eq!(first, second);
+}
+
+#[test]
+fn an_old_backup_reaches_the_tables_only_through_a_system_entry() {
+    let backup = snapshot(&mut replay_version_4());
+    let mut upload = Draft::new(Protocol::Resp2, 0);
+    upload.push_words(&[b"RAYOS.RESTORE", b"7", b"0", &backup]);
+    let request = SystemRequest::Restore {
+        name: 7,
+        bytes: backup.len(),
+        except: "diststore".into(),
+    };
+    for (last, expected) in [
+        (
+            command(&format!("RAYOS.RESTORE 7 {}", backup.len())),
+            "newer",
+        ),
+        (Draft::system(&request), "mesh schedule:plans"),
+    ] {
+        let mut state = State::default();
+        update(&mut state, Update::new("newer").put("a", "b")).unwrap();
+        let _ = apply(&mut state, upload.bytes());
+        let _ = apply(&mut state, last.bytes());
+        assert_eq!((state.keys(), tables(&state).as_str()), (1, expected));
+    }
+}
+
+#[test]
+fn objects_get_half_of_the_reserve_and_the_control_plane_the_rest() {
+    let mut state = State::default();
+    let push = command(&format!("RPUSH list{}", " x".repeat(500)));
+    while apply(&mut state, push.bytes()).refused == 0 {}
+    for table in [Update::new("objects").for_client(), Update::new("plans")] {
+        let put = |field: usize| table.clone().put(&field.to_string(), [0; 900]);
+        let stored =
+            (0..100).position(|field| update(&mut state, put(field)) == Err(SystemError::Full));
+        assert!(matches!(stored, Some(45..=70)), "{stored:?}");
+    }
+    let delete = Update::new("objects").for_client().delete("0");
+    assert_eq!(update(&mut state, delete), Ok(true));
+}
+
+#[test]
+fn long_commands_do_not_displace_a_long_update() {
+    let mut state = State::default();
+    let mut plan = draft(Update::new("plans").put("1", vec![0; 100_000]));
+    let mut set = command(&format!("SET a {}", "x".repeat(100_000)));
+    let _ = apply(&mut state, plan.next_part((1, FIRST_SYSTEM_CLIENT)));
+    let _ = apply(&mut state, set.next_part((1, 1)));
+    assert!(plan.advance());
+    let last = apply(&mut state, plan.next_part((1, FIRST_SYSTEM_CLIENT)));
+    assert_eq!(last.system, Some(Ok(true)));
+}
