@@ -70,7 +70,12 @@ fn new(around: &mut Around) -> Box<dyn Subsystem> {
 fn setup(around: &mut Around) -> Setup {
     let seed = around.seed();
     let config = &around.boot().config;
-    let secrets = [config.token.as_ref(), config.tpm_owner.as_ref()];
+    let store_password = config.store_password().unwrap_or_default();
+    let secrets = [
+        config.token.as_ref(),
+        config.tpm_owner.as_ref(),
+        store_password,
+    ];
     let lengths = secrets.into_iter().flatten().map(Secret::byte_count);
     Setup {
         secrets: SecretFacts {

@@ -9,3 +9,4 @@ mod raft;
 mod s3;
 mod shards;
 mod store;
+mod system;

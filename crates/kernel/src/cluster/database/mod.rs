@@ -27,14 +27,17 @@ mod server;
 mod shard_commands;
 mod sharding;
 pub mod shards;
+mod system;
 mod tracks;
 mod turn;
 mod watch;
 mod writes;
 
-pub use kv::{ask, request};
+pub use super::store::state::system::{Condition, SystemError, SystemResult, Update};
 pub use message::Label;
 pub use replica::{Replica, Trouble};
+pub use kv::request;
+pub use system::update;
 pub use turn::ENTRY;
 
 use super::raft::{RoleView, Unreadable};
@@ -42,7 +45,6 @@ use super::store::clients::Clients;
 use super::store::session::Node;
 use super::store::sharding::ShardId;
 use super::store::state::State;
-use super::store::state::value::{Hash, Stored};
 use super::transport::CLUSTER_GUESTS_MAX;
 use crate::base::crash_guard::CrashGuard;
 use crate::base::fixed;
@@ -55,6 +57,7 @@ use crate::net::stream::ServicePorts;
 use crate::storage::log::Lsn;
 use crate::subsystem::{Failure, Reply};
 use alloc::boxed::Box;
+use alloc::string::String;
 use alloc::vec::Vec;
 use core::net::SocketAddr;
 use credential::Credential;
@@ -69,6 +72,8 @@ limits! {
     DATABASE_ORIGINS_MAX = 128;
     /// Bytes of entries that wait for the log, for the time in which nobody leads.
     DATABASE_WRITE_BYTES_MAX = 8 << 20;
+    /// Bytes of the followers' system entries that a leader holds while its log is busy: four of the longest.
+    DATABASE_FORWARDED_BYTES_MAX = 256 << 10;
     /// Commands that wait for the leader, several for each console.
     DATABASE_ORDERS_MAX = 8;
     /// Entries of sampled requests whose way to the disks is recorded; others are missing in their traces.
@@ -108,13 +113,6 @@ impl Database {
         self.running_mut()?;
         self.server.ask(request, cause, reply, &mut self.clients);
         Ok(())
-    }
-
-    /// A hash as this node knows it by now, and the number of its last change. `None` while there is no data at all.
-    pub fn hash(&self, key: &[u8]) -> Option<(u64, Option<&Hash>)> {
-        let state = &self.running().ok()?.replica.state;
-        let item = state.database(0)?.get(key, self.facts.now_ms);
-        Some(item.map_or((0, None), |item| (item.version, Hash::of(&item.value))))
     }
 
     /// Says why there is no data, such as a missing disk.
@@ -215,7 +213,8 @@ struct Facts {
     is_alone: bool,
     founders: Option<u8>,
     password: Option<Token>,
-    is_open: bool,
+    /// The reply to every connection, if the settings admit no client.
+    denial: Option<String>,
     /// What was free when it began.
     memory_bytes: u64,
     replicas: u32,

@@ -14,6 +14,7 @@ use super::replica::{Replica, Step};
 use super::server::{Server, Serving};
 use super::sharding::Sharding;
 use super::shards::{Recovered, Setup, SharedLog};
+use super::system::SystemQueue;
 use super::tracks::Tracks;
 use super::watch::Watches;
 use super::writes::{Lead, NOBODY, Writes};
@@ -54,6 +55,7 @@ pub struct Running {
     pub replica: Replica,
     pub founding: Founding,
     pub writes: Writes,
+    pub system: SystemQueue,
     pub watches: Watches,
     pub orders: Orders,
     pub tracks: Tracks,
@@ -109,6 +111,10 @@ impl Running {
             sharding: Sharding::new(setup, recovered),
             founding: Founding::new(facts.founders, facts.is_alone, quota),
             writes: Writes::new(boot, settings.entry_bytes_max()),
+            system: SystemQueue::new(Member {
+                node,
+                identity: !boot.identity,
+            }, settings.entry_bytes_max()),
             watches: Watches::default(),
             orders: Orders::default(),
             tracks: Tracks::default(),
@@ -147,6 +153,7 @@ impl Running {
                 spans,
             };
             server.step(streams, &mut serving);
+            self.system.poll(facts.now, facts.number, &mut self.reads);
             self.ask_leader(facts, cluster, spans);
             self.replica.raft.step(facts.now, log.durable());
             self.apply(facts, (server, clients), spans);
@@ -283,6 +290,7 @@ impl Running {
     pub fn on_pause(&mut self, pause: Pause) {
         self.replica.raft.on_pause(pause);
         self.writes.on_pause(pause);
+        self.system.writes.on_pause(pause);
         self.reads.on_pause(pause);
         if let Some(shards) = &mut self.sharding.shards {
             shards.on_pause(pause);
@@ -358,7 +366,7 @@ impl Running {
     /// Is nothing under way that a power cut would take?
     pub fn is_settled(&self) -> bool {
         let is_needed = self.is_leader() && self.replica.raft.peers().next().is_some();
-        self.writes.is_empty() && !is_needed
+        self.writes.is_empty() && self.system.writes.is_empty() && !is_needed
     }
 
     pub fn next_deadline(&self, facts: &Facts, now: Instant) -> Option<Instant> {
@@ -374,6 +382,8 @@ impl Running {
             self.replica.next_deadline(now),
             Some(self.founding.next_deadline()),
             self.writes.next_deadline(has_leader),
+            self.system.writes.next_deadline(has_leader),
+            self.system.is_due.then_some(now),
             self.orders.next_deadline(),
             self.sharding
                 .shards
@@ -421,6 +431,9 @@ impl Running {
             return;
         }
         let (raft, prng) = (&mut self.replica.raft, &mut self.prng);
+        self.system.flush(facts.now, raft, cluster, |raft, entry| {
+            propose(raft, entry, facts, prng).is_some()
+        });
         let Some(node) = raft.leader_node() else {
             return;
         };
@@ -474,13 +487,17 @@ impl Running {
         let slice_end = clients.slice_end();
         while clients.work < slice_end {
             let (replica, writes) = (&mut self.replica, &mut self.writes);
-            let mut client = None;
+            let (mut client, mut request) = (None, None);
             let step = replica.apply(clients, |label| {
+                request = self.system.writes.end(label);
                 client = writes.end(label);
                 Some(server.session(client?)?.replies())
             });
             let Some(step) = step else { return };
             self.watches.on_executed(&mut replica.state);
+            if let (Step::Executed(executed), Some(request)) = (&step, request) {
+                self.system.on_applied(request, executed.system);
+            }
             if let (Step::Executed(executed), Some(client)) = (step, client) {
                 let node = facts.node(&replica.state);
                 server.answer(facts.now, client, spans, |session| {
@@ -515,6 +532,7 @@ impl Running {
             server.answer(facts.now, client, spans, |session| {
                 session.read(&node, seed, clients)
             });
+            self.system.complete(client, Ok(true));
         }
     }
 
@@ -533,7 +551,9 @@ impl Running {
     fn give_up(&mut self, now: Instant, server: &mut Server, spans: &mut Spans) {
         let stopped = self.replica.trouble.map(|_| Failure::Stopped);
         for client in self.reads.give_up(now) {
-            server.fail(now, client, spans, stopped.unwrap_or(Failure::NoLeader));
+            let failure = stopped.unwrap_or(Failure::NoLeader);
+            server.fail(now, client, spans, failure);
+            self.system.fail(client, failure);
         }
         while let Some((client, mut failure)) = self.writes.give_up(now) {
             if failure == Failure::NoLeader {

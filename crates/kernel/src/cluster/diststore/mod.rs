@@ -29,6 +29,9 @@ mod volume;
 pub use commands::zero_access_keys;
 pub use turn::ENTRY;
 
+/// The table of the system keyspace that holds the catalog.
+pub const CATALOG: &str = "diststore";
+
 limits! {
     /// Nodes that hold replicas; each sends heartbeats to all others.
     DISTSTORE_NODES_MAX = 16;

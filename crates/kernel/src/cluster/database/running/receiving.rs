@@ -29,6 +29,9 @@ impl Running {
             // What is not understood is counted there.
             let _ = raft.receive(now, NodeId(from), message);
         }
+        if self.is_serving(now) { self.system.flush(now, &mut self.replica.raft, cluster, |raft, entry| {
+            propose(raft, entry, facts, &mut self.prng).is_some()
+        }); }
         let mut reply = Vec::new();
         while let Some((from, message)) = cluster.take(Channel::Store) {
             let node = NodeId(from);
@@ -44,6 +47,7 @@ impl Running {
                     self.clock.on_reply(now, node, sent, reading);
                     self.update_clock(facts);
                 }
+                Ok(Message::Write(entry)) if self.system.maybe_accept(entry) => {}
                 // Whoever sent it sends it again when it does not come back as an entry.
                 Ok(Message::Write(_)) if !is_serving => {}
                 Ok(Message::Write(entry)) => {

@@ -35,7 +35,7 @@ pub const ROWS: &[Command] = &[
     read("scan", -2, NO_KEY, scan),
     read("randomkey", 1, NO_KEY, random),
     read("dbsize", 1, NO_KEY, |from, _, reply| {
-        reply.count(from.count());
+        reply.count(from.keys.len());
         Ok(())
     }),
     write("flushdb", -1, NO_KEY, |to, words, reply| {
@@ -100,7 +100,7 @@ fn rename(to: &mut Writing<'_>, from: &[u8], name: &[u8]) -> Result<(), Refusal>
 
 fn keys(from: &Reading<'_>, words: Arguments<'_>, reply: &mut Reply<'_>) -> Result<(), Refusal> {
     let items = from.keys.items().iter();
-    let live = items.filter(|(name, item)| from.is_listed(name, item));
+    let live = items.filter(|(_, item)| from.is_listed(item));
     let names = glob::filter(words.at(1), live.map(|(name, _)| name), from.budget)?;
     reply.array(names.len());
     names.iter().for_each(|name| reply.bulk(name));
@@ -111,7 +111,7 @@ fn scan(from: &Reading<'_>, words: Arguments<'_>, reply: &mut Reply<'_>) -> Resu
     let scan = Scan::parse(words.after(1), false, true)?;
     scan.run(from, Some(from.keys.items()), reply, |name, item, reply| {
         let is_wanted = scan.kind.is_none_or(|kind| is(kind, item.value.kind()));
-        if !from.is_listed(name, item) || !is_wanted {
+        if !from.is_listed(item) || !is_wanted {
             return 0;
         }
         reply.bulk(name);
@@ -128,7 +128,7 @@ fn random(from: &Reading<'_>, _: Arguments<'_>, reply: &mut Reply<'_>) -> Result
         from.keys.items().pick(&mut prng)
     });
     let live = picks
-        .find(|(name, item)| from.is_listed(name, item))
+        .find(|(_, item)| from.is_listed(item))
         .map(|(name, _)| name.to_vec());
     reply.bulk_or_null(live.as_deref());
     Ok(())
