@@ -18,6 +18,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 
 const NODE: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 1);
 const TOKEN: &str = "correct-horse";
+const PASSWORD: &str = "battery-staple";
 const SSH_KEY: &str = "SHA256:nSvhA8Wslkx/qD/7+tayhERc+UmQ0YsBqnKgNSxsdNg";
 const SECOND: Duration = Duration::from_secs(1);
 const FREE_BYTES: usize = 32 << 20;
@@ -60,7 +61,7 @@ fn http2(streams: u32) -> Vec<u8> {
 fn redis(words: &[&str]) -> Vec<u8> {
     let bulks = words.iter().map(|it| format!("${}\r\n{it}\r\n", it.len()));
     format!(
-        "AUTH {TOKEN}\r\n*{}\r\n{}",
+        "AUTH {PASSWORD}\r\n*{}\r\n{}",
         words.len(),
         bulks.collect::<String>()
     )
@@ -194,8 +195,8 @@ impl Testbed {
         let machine = |node: u64| Settings {
             seed: 2 * seed + node,
             command_line: format!(
-                "shell=framed ip=off node={node} cluster-key=scenario-key founders=2 dns={NODE} token={TOKEN} \
-                 store=open ssh-key={SSH_KEY}"
+                "shell=framed ip=off node={node} cluster-key=scenario-key-0123456789abcdef0123 founders=2 dns={NODE} token={TOKEN} \
+                 store-password={PASSWORD} ssh-key={SSH_KEY}"
             ),
             disks: vec![DiskSettings::ssd(512)],
             segments: vec![Segment::new(node), lan.clone()],

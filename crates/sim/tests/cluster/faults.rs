@@ -21,7 +21,7 @@ fn cluster_with(nodes: usize, change: impl Fn(usize, &mut Settings)) -> World {
         let mut settings = Settings {
             seed: node,
             command_line: format!(
-                "shell=framed ip=off node={node} cluster-key=scenario-key founders={nodes}"
+                "shell=framed ip=off node={node} cluster-key=scenario-key-0123456789abcdef0123 founders={nodes}"
             ),
             disks: vec![DiskSettings::ssd(64)],
             segments: vec![Segment::new(node), lan.clone()],

@@ -10,6 +10,7 @@ use super::format::{self, Banks, Events, LogError};
 use super::measurement::{MeasureError, pcr};
 use crate::base::digest::{Digest, sha256};
 use crate::base::hash::Algorithm;
+use crate::base::heap::TryGrow;
 use crate::base::metric::Usage;
 use crate::limits::{EVENT_LOG_BYTES_MAX, FIRMWARE_LOG_BYTES_MAX, PCRS_SHOWN};
 use alloc::vec::Vec;
@@ -127,9 +128,9 @@ impl EventLog {
             return Err(MeasureError::LogFull);
         }
         let capacity = needed.next_power_of_two().min(self.bytes_max);
-        let reserved = self.bytes.try_reserve_exact(capacity - self.bytes.len());
+        let reserved = self.bytes.try_grow_exact(capacity - self.bytes.len());
         reserved
-            .and(self.kept.try_reserve(count))
+            .and(self.kept.try_grow(count))
             .map_err(|_| MeasureError::NoMemory)
     }
 

@@ -30,7 +30,7 @@ impl Lab {
         let machine = |node: u8| Settings {
             seed: node.into(),
             command_line: format!(
-                "shell=framed ip=off node={node} cluster-key=scenario-key founders={nodes} {settings}"
+                "shell=framed ip=off node={node} cluster-key=scenario-key-0123456789abcdef0123 founders={nodes} {settings}"
             ),
             disks: vec![DiskSettings::ssd(64)],
             segments: vec![Segment::new(node.into()), lan.clone()],

@@ -20,6 +20,7 @@ use super::table::{Table, place};
 use super::value::{Item, Value};
 use crate::base::crc32c;
 use crate::cluster::store::STORE_STRING_BYTES_MAX;
+use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
 pub(super) const MAGIC: &[u8; 7] = b"rayoskv";
@@ -41,6 +42,63 @@ pub(super) const PART: u8 = 5;
 pub(super) const PIECE: u8 = 6;
 pub(super) const SHARD: u8 = 7;
 
+const CHUNK_BYTES: usize = 16 * 1024;
+
+pub(super) trait Sink {
+    fn write(&mut self, bytes: &[u8]);
+}
+
+impl Sink for Vec<u8> {
+    fn write(&mut self, bytes: &[u8]) {
+        self.extend_from_slice(bytes);
+    }
+}
+
+/// Records that were not handed out yet. One value may be as large as the store, so they are kept in chunks: a vector
+/// would need three times their size to grow, and would free nothing until all are taken.
+#[derive(Default)]
+struct Pending {
+    chunks: VecDeque<Vec<u8>>,
+    bytes: usize,
+}
+
+impl Sink for Pending {
+    fn write(&mut self, mut bytes: &[u8]) {
+        self.bytes += bytes.len();
+        while !bytes.is_empty() {
+            match self.chunks.back_mut() {
+                Some(last) if last.len() < CHUNK_BYTES => {
+                    let (head, rest) = bytes.split_at(bytes.len().min(CHUNK_BYTES - last.len()));
+                    last.extend_from_slice(head);
+                    bytes = rest;
+                }
+                _ => self.chunks.push_back(Vec::with_capacity(CHUNK_BYTES)),
+            }
+        }
+    }
+}
+
+impl Pending {
+    fn append(&mut self, other: Self) {
+        self.chunks.extend(other.chunks);
+        self.bytes += other.bytes;
+    }
+
+    fn take(&mut self, bytes_max: usize) -> Vec<u8> {
+        let mut piece = Vec::with_capacity(bytes_max.min(self.bytes));
+        while piece.len() < bytes_max
+            && let Some(first) = self.chunks.front_mut()
+        {
+            piece.extend(first.drain(..first.len().min(bytes_max - piece.len())));
+            if first.is_empty() {
+                self.chunks.pop_front();
+            }
+        }
+        self.bytes -= piece.len();
+        piece
+    }
+}
+
 /// What a database remembers for the snapshot that is being written.
 pub struct Saving {
     /// Newer versions do not belong to it.
@@ -48,7 +106,7 @@ pub struct Saving {
     /// Keys in front of this place are written.
     cursor: u64,
     /// Keys that changed before their turn.
-    early: Vec<u8>,
+    early: Pending,
     /// The whole table, if it was cleared.
     pub(super) cleared: Option<Table<Item>>,
 }
@@ -76,7 +134,7 @@ pub struct Progress {
     incoming: Option<Incoming>,
     pieces: usize,
     database: usize,
-    ready: Vec<u8>,
+    ready: Pending,
     /// Of everything that was handed out.
     checksum: u32,
     is_ended: bool,
@@ -85,14 +143,15 @@ pub struct Progress {
 impl State {
     /// Begins a snapshot of the data as it is now; one that is being written is given up.
     pub fn begin_snapshot(&mut self) {
-        let mut ready = MAGIC.to_vec();
-        ready.push(match (&self.shard, &self.incoming) {
+        let mut ready = Pending::default();
+        ready.write(MAGIC);
+        ready.write(&[match (&self.shard, &self.incoming) {
             _ if self.is_migrated => VERSION,
             (Some(_), _) => LEGACY_VERSION,
             (None, Some(_)) => UNSPLIT_VERSION,
             (None, None) => FIRST_VERSION,
-        });
-        ready.extend_from_slice(&self.clock.to_le_bytes());
+        }]);
+        ready.write(&self.clock.to_le_bytes());
         if let Some(shard) = &self.shard {
             for part in postcard::to_allocvec(shard)
                 .unwrap_or_default()
@@ -110,7 +169,7 @@ impl State {
             keys.saving = Some(Saving {
                 until: keys.changes,
                 cursor: 0,
-                early: Vec::new(),
+                early: Pending::default(),
                 cleared: None,
             });
         }
@@ -127,14 +186,13 @@ impl State {
     /// The next piece, of at most `bytes`; `None` behind the last one.
     pub fn next_snapshot_piece(&mut self, bytes: usize) -> Option<Vec<u8>> {
         let mut progress = self.progress.take()?;
-        while progress.ready.len() < bytes && !progress.is_ended {
+        while progress.ready.bytes < bytes && !progress.is_ended {
             self.prepare(&mut progress, bytes);
         }
-        if progress.ready.is_empty() {
+        if progress.ready.bytes == 0 {
             return None;
         }
-        let rest = progress.ready.split_off(bytes.min(progress.ready.len()));
-        let piece = core::mem::replace(&mut progress.ready, rest);
+        let piece = progress.ready.take(bytes);
         progress.checksum = crc32c::extend(progress.checksum, &piece);
         self.progress = Some(progress);
         Some(piece)
@@ -151,7 +209,7 @@ impl State {
             return;
         }
         let Some(keys) = self.databases.get_mut(progress.database) else {
-            let checksum = crc32c::extend(progress.checksum, ready);
+            let checksum = ready.chunks.iter().fold(progress.checksum, |sum, chunk| crc32c::extend(sum, chunk));
             write_record(ready, END, &[&checksum.to_le_bytes()]);
             progress.is_ended = true;
             return;
@@ -164,11 +222,11 @@ impl State {
             let number = [progress.database as u8];
             write_record(ready, DATABASE, &[&number, &saving.until.to_le_bytes()]);
         }
-        ready.append(&mut saving.early);
+        ready.append(core::mem::take(&mut saving.early));
         let items = saving.cleared.as_ref().unwrap_or(&keys.items);
         let mut last = None;
         for (place, name, item) in items.from(saving.cursor) {
-            if ready.len() >= bytes && last != Some(place) {
+            if ready.bytes >= bytes && last != Some(place) {
                 saving.cursor = place;
                 return;
             }
@@ -182,7 +240,7 @@ impl State {
     }
 }
 
-pub(super) fn write_item(out: &mut Vec<u8>, name: &[u8], item: &Item) {
+pub(super) fn write_item(out: &mut impl Sink, name: &[u8], item: &Item) {
     let elements = item.value.len() as u32;
     let kind = match item.value {
         Value::Bytes(_) => 0,
@@ -223,9 +281,9 @@ pub(super) fn write_item(out: &mut Vec<u8>, name: &[u8], item: &Item) {
     }
 }
 
-fn write_record(out: &mut Vec<u8>, kind: u8, parts: &[&[u8]]) {
+fn write_record(out: &mut impl Sink, kind: u8, parts: &[&[u8]]) {
     let length: usize = parts.iter().map(|part| part.len()).sum();
-    out.push(kind);
-    out.extend_from_slice(&(length as u32).to_le_bytes());
-    parts.iter().for_each(|part| out.extend_from_slice(part));
+    out.write(&[kind]);
+    out.write(&(length as u32).to_le_bytes());
+    parts.iter().for_each(|part| out.write(part));
 }
