@@ -60,7 +60,7 @@ fn the_client_with_most_places_makes_room_for_another() {
     assert_eq!(gone(&rig, &greedy), 1);
     assert_eq!(rig.server.view().counters.made_room, 1);
     // Incomplete requests also make room for their own address; complete ones do not.
-    rig.service.wanted = 1000;
+    rig.service.wanted = usize::MAX;
     hold(&mut rig, 1, HTTP_CONNECTIONS_MAX, LONG);
     assert_eq!(gone(&rig, &greedy), HTTP_CONNECTIONS_MAX);
     let late = hold(&mut rig, 1, 1, GET)[0];
