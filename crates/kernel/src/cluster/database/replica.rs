@@ -160,11 +160,17 @@ impl Replica {
         Ok(())
     }
 
-    /// A stopped leader serves nobody, so it hands over to a replica that may be healthy.
+    /// A stopped leader serves nobody. Leadership goes round the voters in order, so it reaches any healthy one.
     pub fn step_down_if_stopped(&mut self, now: Instant) {
-        if self.trouble.is_some()
-            && now >= self.step_down_at
-            && self.raft.hand_over(now, None).is_ok()
+        if self.trouble.is_none() || now < self.step_down_at || !self.is_leader() {
+            return;
+        }
+        let raft = &mut self.raft;
+        let mut voters: Vec<_> = raft.members().voters().map(|it| it.node).collect();
+        voters.sort_unstable_by_key(|node| node.0.wrapping_sub(raft.me().node.0));
+        if voters
+            .iter()
+            .any(|to| raft.hand_over(now, Some(*to)).is_ok())
         {
             self.step_down_at = now + STEP_DOWN_PERIOD;
         }

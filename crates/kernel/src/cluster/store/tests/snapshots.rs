@@ -224,6 +224,11 @@ fn parts_that_nobody_completes_make_room_and_a_late_end_is_refused() {
         }
         assert!(rig.state.bytes() <= STORE_PARTS_BYTES_MAX as u64);
     }
+    let roomy = Stamp {
+        quota: 4 * STORE_PARTS_BYTES_MAX as u64,
+        ..Stamp::default()
+    };
+    stamp(&mut ends[0].1, roomy).unwrap();
     let mut replies = ends.iter().map(|(_, end)| {
         let mut reply = Vec::new();
         let _ = rig
@@ -239,7 +244,10 @@ fn parts_that_nobody_completes_make_room_and_a_late_end_is_refused() {
             .starts_with(b"-ERR too many long commands")
     );
     assert!(
-        replies.next_back().unwrap().starts_with(b"-OOM"),
+        replies
+            .next_back()
+            .unwrap()
+            .starts_with(b"-OOM command not allowed"),
         "the stamp has no quota"
     );
 }
