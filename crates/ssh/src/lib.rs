@@ -2,7 +2,7 @@
 //!
 //! It is a crate because the cryptography is generic code, which would otherwise be compiled again with every change
 //! to the kernel. A `Connection` does no public-key arithmetic: it hands out `Work`, which another core can do.
-#![cfg_attr(not(test), no_std)]
+#![cfg_attr(target_os = "none", no_std)]
 #![forbid(unsafe_code)]
 
 extern crate alloc;
@@ -13,6 +13,10 @@ mod error;
 mod exchange;
 mod keys;
 pub mod sftp;
+// Also for the fuzzer, which cannot get past the encryption without it.
+#[cfg(not(target_os = "none"))]
+#[path = "tests/client.rs"]
+pub mod test_client;
 #[cfg(test)]
 mod tests;
 mod wire;

@@ -1,6 +1,6 @@
 //! Byte streams: TCP connections, or memory in a test.
 
-#[cfg(test)]
+#[cfg(not(target_os = "none"))]
 pub mod memory;
 mod tcp;
 

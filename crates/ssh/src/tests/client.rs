@@ -109,7 +109,7 @@ impl Client {
         self.feed(&packet)
     }
 
-    pub fn next(&mut self) -> Option<Vec<u8>> {
+    pub fn receive(&mut self) -> Option<Vec<u8>> {
         self.received.extend(self.server.output());
         self.server.on_sent(self.server.output().len());
         let head = *self.received.make_contiguous().first_chunk()?;
@@ -120,7 +120,7 @@ impl Client {
 
     #[track_caller]
     pub fn expect(&mut self, kind: u8) -> Vec<u8> {
-        let message = self.next().expect("the server has sent nothing");
+        let message = self.receive().expect("the server has sent nothing");
         assert_eq!(message[0], kind);
         message
     }

@@ -1,8 +1,8 @@
 //! Damaged and misplaced messages at every stage, properly encrypted so that they get past the tag.
 
-use super::client::{Client, STRICT, USER, data, open, request, share};
 use crate::keys::{SIGNATURES, UserKey};
 use crate::sftp::Request;
+use crate::test_client::{Client, STRICT, USER, data, open, request, share};
 use crate::wire::{Writer, number};
 use crate::{Event, Stream};
 use fastrand::Rng;

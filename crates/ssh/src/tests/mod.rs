@@ -1,11 +1,10 @@
 //! What clients get that break the rules.
 
-mod client;
 mod fuzz;
 
+use crate::test_client::{Client, STRICT, USER, data, open, request, share};
 use crate::wire::{Writer, number};
 use crate::{CHANNELS_MAX, Event, Fingerprint, HostKey, SshError, Stream, WINDOW_BYTES};
-use client::{Client, STRICT, USER, data, open, request, share};
 
 #[test]
 fn only_a_signature_of_an_authorised_key_for_this_session_logs_in() {
@@ -126,7 +125,7 @@ fn channels_are_few_and_only_for_sessions() {
     let mut answer = || {
         client
             .send(open("session", 1))
-            .map(|()| client.next().unwrap()[0])
+            .map(|()| client.receive().unwrap()[0])
     };
     let opened = (0..).take_while(|_| answer() == Ok(number::CHANNEL_OPEN_CONFIRMATION));
     assert_eq!(opened.count(), CHANNELS_MAX);

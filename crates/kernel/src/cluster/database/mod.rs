@@ -15,7 +15,7 @@ mod dtxn;
 mod founding;
 mod joining;
 mod kv;
-mod message;
+pub mod message;
 mod orders;
 mod origins;
 mod overview;

@@ -15,11 +15,11 @@ mod local;
 mod map;
 mod node;
 mod objects;
-mod peer;
+pub mod peer;
 mod quorum;
 mod repair;
 mod replica;
-mod s3;
+pub mod s3;
 #[cfg(test)]
 mod tests;
 mod turn;

@@ -3,7 +3,7 @@
 //! What is said about a write goes beside it, so that nodes without traces understand all the rest.
 
 mod known;
-mod message;
+pub mod message;
 
 pub use known::Known;
 pub use message::Entry;

@@ -10,8 +10,8 @@
 mod admission;
 mod arrivals;
 pub mod cipher;
-mod content;
-mod datagram;
+pub mod content;
+pub mod datagram;
 mod departures;
 mod exchange;
 mod join_token;

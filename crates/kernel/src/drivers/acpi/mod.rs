@@ -77,7 +77,7 @@ impl AcpiError {
 
 impl Acpi {
     /// Reads the tables from `root`, or searches for the root where BIOSes keep it.
-    pub fn read(root: Option<u64>, read: Reader<'_>) -> Result<Self, AcpiError> {
+    pub fn read(root: Option<u64>, read: Reader<'_, '_>) -> Result<Self, AcpiError> {
         let root = root
             .filter(|root| *root != 0)
             .or_else(|| tables::search_root(read));

@@ -57,7 +57,7 @@ const HARDWARE_REDUCED: u32 = 1 << 20;
 const HAS_RESET: u32 = 1 << 10;
 const HAS_KEYBOARD_CONTROLLER: u16 = 1 << 1;
 
-pub fn parse(table: &Table, acpi: &mut Acpi, read: Reader<'_>) {
+pub fn parse(table: &Table, acpi: &mut Acpi, read: Reader<'_, '_>) {
     let flags = table.u32_at(112).unwrap_or(0);
     if flags & HAS_RESET != 0
         && let Some(register) = register_at(table, 116)
@@ -126,7 +126,7 @@ fn register_at(table: &Table, offset: usize) -> Option<Register> {
 }
 
 /// The sleep types for S5, from the `_S5_` package in the DSDT.
-fn sleep_types(table: &Table, read: Reader<'_>) -> Option<(u8, u8)> {
+fn sleep_types(table: &Table, read: Reader<'_, '_>) -> Option<(u8, u8)> {
     let wide = table.u64_at(140).filter(|address| *address != 0);
     let address = wide.or_else(|| table.u32_at(40).map(u64::from))?;
     let aml = Table::read(address, read)?.bytes();

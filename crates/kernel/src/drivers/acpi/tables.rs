@@ -1,19 +1,19 @@
 //! Raw ACPI tables: root pointer, table list, headers, checksums.
 
 /// Reads `length` bytes of physical memory; `None` if it is not RAM.
-pub type Reader<'a> = &'a dyn Fn(u64, usize) -> Option<&'static [u8]>;
+pub type Reader<'f, 'a> = &'f dyn Fn(u64, usize) -> Option<&'a [u8]>;
 
 const HEADER_BYTES: usize = 36;
 /// Longer tables are considered damaged.
 const TABLE_BYTES_MAX: usize = 4 << 20;
 
 /// A complete table with a valid checksum.
-pub struct Table {
-    bytes: &'static [u8],
+pub struct Table<'a> {
+    bytes: &'a [u8],
 }
 
-impl Table {
-    pub fn read(address: u64, read: Reader<'_>) -> Option<Self> {
+impl<'a> Table<'a> {
+    pub fn read(address: u64, read: Reader<'_, 'a>) -> Option<Self> {
         let header = read(address, HEADER_BYTES)?;
         let length = u32_at(header, 4)? as usize;
         if !(HEADER_BYTES..=TABLE_BYTES_MAX).contains(&length) {
@@ -27,7 +27,7 @@ impl Table {
         self.bytes.first_chunk().unwrap_or(b"????")
     }
 
-    pub fn bytes(&self) -> &'static [u8] {
+    pub fn bytes(&self) -> &'a [u8] {
         self.bytes
     }
 
@@ -60,12 +60,12 @@ impl Table {
 }
 
 /// The RSDT (32-bit) or XSDT (64-bit addresses).
-pub struct List {
-    table: Table,
+pub struct List<'a> {
+    table: Table<'a>,
     entry_bytes: usize,
 }
 
-impl List {
+impl List<'_> {
     pub fn addresses(&self) -> impl Iterator<Item = u64> {
         let entries = self.table.bytes[HEADER_BYTES..].chunks_exact(self.entry_bytes);
         entries.map(|entry| match entry.len() {
@@ -76,7 +76,7 @@ impl List {
 }
 
 /// Reads the table list from the root pointer (ACPI 6.5, 5.2.5).
-pub fn list(root: u64, read: Reader<'_>) -> Option<List> {
+pub fn list<'a>(root: u64, read: Reader<'_, 'a>) -> Option<List<'a>> {
     let pointer = read(root, 20)?;
     if !pointer.starts_with(b"RSD PTR ") || !is_checksum_right(pointer) {
         return None;
@@ -103,7 +103,7 @@ pub fn list(root: u64, read: Reader<'_>) -> Option<List> {
 }
 
 /// Searches for the root pointer where BIOSes keep it (5.2.5.1).
-pub fn search_root(read: Reader<'_>) -> Option<u64> {
+pub fn search_root(read: Reader<'_, '_>) -> Option<u64> {
     let is_root = |address: &u64| {
         read(*address, 20)
             .is_some_and(|bytes| bytes.starts_with(b"RSD PTR ") && is_checksum_right(bytes))

@@ -116,7 +116,12 @@ pub async fn read_configuration(device: &Device<'_>) -> Result<(u8, Vec<Interfac
     }
     let mut bytes = vec![0; total.min(PAGE_BYTES)];
     read(device, CONFIGURATION, &mut bytes).await?;
-    let (mut rest, mut interfaces) = (&bytes[..], Vec::<Interface>::new());
+    Ok((head[5], parse_interfaces(&bytes)?))
+}
+
+/// The interfaces in the descriptors of a configuration, without their alternate settings.
+pub fn parse_interfaces(mut rest: &[u8]) -> Result<Vec<Interface>> {
+    let mut interfaces = Vec::<Interface>::new();
     // A last descriptor that is cut off is left out.
     while let Some((one, behind)) = rest
         .first()
@@ -163,5 +168,5 @@ pub async fn read_configuration(device: &Device<'_>) -> Result<(u8, Vec<Interfac
         }
     }
     interfaces.retain(|it| it.is_default);
-    Ok((head[5], interfaces))
+    Ok(interfaces)
 }

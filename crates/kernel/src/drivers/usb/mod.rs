@@ -4,7 +4,7 @@
 //! driver returns. A hub's driver runs the tasks of its ports. No task is cancelled: once a device
 //! or a hub above it is gone, its transfers fail, and it unwinds.
 
-mod descriptors;
+pub mod descriptors;
 mod device;
 mod hub;
 mod keyboard;

@@ -12,7 +12,7 @@ mod explain;
 mod heads;
 mod idle;
 mod instance;
-mod message;
+pub mod message;
 mod mirror;
 mod names;
 pub mod registry;

@@ -3,7 +3,7 @@
 mod cache;
 mod exchange;
 mod host_lookup;
-pub(super) mod message;
+pub mod message;
 mod name;
 mod resolver;
 #[cfg(test)]

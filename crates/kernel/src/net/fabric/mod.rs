@@ -7,7 +7,7 @@
 
 mod addresses;
 mod bench;
-mod bpdu;
+pub mod bpdu;
 mod classes;
 mod codel;
 pub(super) mod commands;
@@ -23,7 +23,7 @@ mod kept;
 mod leases;
 mod loss;
 mod mirror;
-mod names;
+pub mod names;
 mod packet;
 mod path;
 mod port;

@@ -5,7 +5,7 @@
 
 mod alt_svc;
 mod chunked;
-mod client;
+pub mod client;
 mod connection;
 mod date;
 mod escapes;

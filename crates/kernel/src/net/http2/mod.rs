@@ -147,7 +147,7 @@ impl Http2 {
     }
 
     /// Streams in memory have no news.
-    #[cfg(test)]
+    #[cfg(not(target_os = "none"))]
     pub fn wake_all(&mut self) {
         self.unread.extend(self.connections.keys());
     }

@@ -4,7 +4,7 @@
 //! Invariants: no answer is given before three probes went unanswered; a link gets at most one multicast answer a
 //! second, or four while others probe.
 
-mod message;
+pub mod message;
 #[cfg(test)]
 mod tests;
 mod turn;

@@ -1,7 +1,7 @@
 //! The wall clock, and the SNTP client that sets it (RFC 4330).
 
 mod client;
-mod message;
+pub mod message;
 #[cfg(test)]
 mod tests;
 

@@ -7,8 +7,10 @@
 mod admission;
 mod buffers;
 mod connection;
+#[cfg(not(target_os = "none"))]
+mod forge;
 mod frame;
-mod parameters;
+pub mod parameters;
 mod receive;
 mod recovery;
 mod send;

@@ -1,32 +1,14 @@
 //! Examples of RFC 9001, and what other tests need of the inside.
 
 use super::buffers::Ranges;
-use super::wire::{Header, NewHeader, Unmasked};
+use super::wire::{Header, Unmasked};
 use super::*;
 use crate::base::prng::Prng;
-use rayos_tls::quic::{KeyPair, Level};
+use rayos_tls::quic::KeyPair;
 
 impl Quic {
     pub fn set_packets_a_key(&mut self, count: u64) {
         self.shared.packets_a_key = count;
-    }
-
-    /// An authentic packet of the first connection, with any frames.
-    pub fn forge(&mut self, payload: &[u8]) -> Vec<u8> {
-        let connection = &mut self.slots.values_mut().next().unwrap().connection;
-        let space = &mut connection.spaces[Level::Application as usize];
-        let (keys, mut out) = (&space.keys.as_ref().unwrap().local, Vec::new());
-        let header = NewHeader {
-            level: Level::Application,
-            destination: &connection.peer_ids[&0].id,
-            source: &[],
-            token: &[],
-            key_phase: false,
-            number: space.next_number,
-        };
-        header.seal(payload, (&keys.header, &keys.packet), &mut out);
-        space.next_number += 1;
-        out
     }
 }
 

@@ -20,7 +20,7 @@ mod draft;
 mod error;
 mod fetch;
 mod flights;
-mod header;
+pub mod header;
 mod index;
 mod judgement;
 mod loss;
@@ -34,7 +34,7 @@ mod requests;
 mod retention;
 mod rules;
 mod send;
-mod superblock;
+pub mod superblock;
 mod view;
 mod walk;
 

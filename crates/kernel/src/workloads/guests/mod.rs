@@ -4,7 +4,7 @@
 //!
 //! Limits: those below; their memory is what the node has free.
 
-mod access;
+pub mod access;
 mod acpi;
 mod apic;
 mod arrival;
@@ -20,7 +20,7 @@ mod import;
 mod io_apic;
 mod kept;
 mod launch;
-mod linux;
+pub mod linux;
 mod machine;
 mod migration;
 mod processor;

@@ -6,11 +6,11 @@
 mod buckets;
 mod exchange;
 mod objects;
-mod request;
+pub mod request;
 mod server;
-mod signature;
+pub mod signature;
 mod uploads;
-mod xml;
+pub mod xml;
 
 pub use server::{PORT, Server};
 
@@ -20,7 +20,7 @@ use exchange::Exchange;
 
 /// Status, the code that clients know, and a sentence.
 #[derive(Clone, Copy, PartialEq, Debug)]
-struct S3Error(u16, &'static str, &'static str);
+pub struct S3Error(u16, &'static str, &'static str);
 
 type Handled<T = ()> = Result<T, S3Error>;
 

@@ -1,6 +1,6 @@
 //! The HTTP client: fetches a URL, or posts to it, and measures each step.
 
-mod answer;
+pub mod answer;
 mod fetch;
 mod fetch_error;
 mod request;

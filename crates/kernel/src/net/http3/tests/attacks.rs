@@ -45,7 +45,7 @@ fn headers(fields: &[(&str, &str)]) -> Vec<u8> {
 impl World {
     /// The server gets these frames from the client.
     fn inject(&mut self, payload: &[u8]) -> Option<&'static str> {
-        let mut packet = self.sides[CLIENT].quic.forge(payload);
+        let mut packet = self.sides[CLIENT].quic.forge(payload).unwrap();
         self.deliver(SERVER, self.client_at, &mut packet);
         self.sides[SERVER].step();
         self.sides[SERVER].quic.connections().next()?.failure()

@@ -5,7 +5,7 @@
 //!
 //! Limits: `RUN_TIME_MAX` for an instance; `Handler::buffer_bytes` for all requests and responses.
 
-mod cgi;
+pub mod cgi;
 mod client;
 
 use self::client::Client;
@@ -70,7 +70,7 @@ impl Handler {
     }
 
     /// The instance must not have begun.
-    pub fn new(mut instance: Box<dyn Running>, buffer_bytes: usize) -> Self {
+    pub(super) fn new(mut instance: Box<dyn Running>, buffer_bytes: usize) -> Self {
         let world = instance.world_mut();
         let variables = &mut world.environment;
         variables.retain(|it| !it.starts_with("LISTEN_FDS="));

@@ -1,0 +1,25 @@
+//! Lets tests and fuzzers act as a peer that has the keys and breaks the rules.
+
+use super::Quic;
+use super::wire::NewHeader;
+use rayos_tls::quic::Level;
+
+impl Quic {
+    /// An authentic packet of the first connection, with any frames.
+    pub fn forge(&mut self, payload: &[u8]) -> Option<Vec<u8>> {
+        let connection = &mut self.slots.values_mut().next()?.connection;
+        let space = &mut connection.spaces[Level::Application as usize];
+        let (keys, mut out) = (&space.keys.as_ref()?.local, Vec::new());
+        let header = NewHeader {
+            level: Level::Application,
+            destination: &connection.peer_ids.get(&0)?.id,
+            source: &[],
+            token: &[],
+            key_phase: false,
+            number: space.next_number,
+        };
+        header.seal(payload, (&keys.header, &keys.packet), &mut out);
+        space.next_number += 1;
+        Some(out)
+    }
+}
