@@ -12,6 +12,7 @@ pub mod drill;
 pub mod examples;
 pub mod exec;
 pub mod flash;
+pub mod fuzz;
 pub mod guest;
 pub mod image;
 pub mod kernel;

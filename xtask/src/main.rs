@@ -4,8 +4,8 @@ use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 use xtask::{
-    attest, bench, cluster, compile, delegate, demo, doctor, drill, exec, flash, guest, image,
-    kernel, migratable, outcome, run, sim, suite,
+    attest, bench, cluster, compile, delegate, demo, doctor, drill, exec, flash, fuzz, guest,
+    image, kernel, migratable, outcome, run, sim, suite,
 };
 
 #[derive(Parser)]
@@ -29,6 +29,7 @@ enum Task {
     Migratable(migratable::Options),
     Attest(attest::Options),
     Test(suite::Options),
+    Fuzz(fuzz::Options),
     /// Check the source code against the project's rules
     Lint(delegate::Words),
     Bench(bench::Options),
@@ -51,6 +52,7 @@ enum Task {
 fn main() -> ExitCode {
     let result = match CommandLine::parse().task {
         Task::Test(options) => suite::command(&options),
+        Task::Fuzz(options) => fuzz::command(&options),
         Task::Lint(words) => delegate::run(delegate::LINT, words.arguments),
         Task::Bench(options) => bench::command(&options),
         Task::Doctor(options) => doctor::command(&options),

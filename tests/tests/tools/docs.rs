@@ -260,7 +260,7 @@ fn the_list_of_dependencies_is_the_one_of_cargo() {
     let page = Document::read("docs/dependencies.md");
     let mut problems = Vec::new();
     let folders = "crates/kernel crates/allocators crates/compiler crates/guest crates/image crates/sim \
-        crates/symbols crates/tls xtask xtask/lint xtask/verify tests";
+        crates/fuzz crates/symbols crates/tls xtask xtask/lint xtask/verify tests";
     for folder in folders.split(' ') {
         let manifest = std::fs::read_to_string(workspace::root().join(folder).join("Cargo.toml"));
         let used = external_crates(&manifest.unwrap());

@@ -203,7 +203,7 @@ fn cores() -> usize {
     thread::available_parallelism().map_or(1, usize::from)
 }
 
-fn parse_duration(text: &str) -> Result<Duration, &'static str> {
+pub(crate) fn parse_duration(text: &str) -> Result<Duration, &'static str> {
     [('s', 1), ('m', 60), ('h', 3600)]
         .into_iter()
         .find_map(|(unit, seconds)| {

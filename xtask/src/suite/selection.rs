@@ -15,6 +15,7 @@ pub const MACHINE_TESTS: &str = "rayos-tests";
 
 /// The packages that have tests, and their directories with Rust sources.
 const PACKAGES: &[(&str, &[&str])] = &[
+    ("rayos-fuzz", &["crates/fuzz/src"]),
     ("rayos-kernel", &["crates/kernel/src"]),
     ("rayos-sim", &["crates/sim/src", "crates/sim/tests"]),
     ("rayos-ssh", &["crates/ssh/src"]),

@@ -1,0 +1,142 @@
+//! On-disk formats. The harnesses compute the checksums, as an attacker would.
+
+use crate::{Harness, accepted, messages, padded};
+use rayos_kernel::base::{crc32::crc32, crc32c::crc32c};
+use rayos_kernel::boot::cloud;
+use rayos_kernel::resilience::chronicle;
+use rayos_kernel::security::audit;
+use rayos_kernel::storage::fat::{self, Geometry, Sector, Sectors, Stage, Stamp, Stop};
+use rayos_kernel::storage::layout::gpt;
+use rayos_kernel::storage::log::{header::Header, superblock::Superblock};
+use rayos_kernel::storage::volumes::{BLOCK_BYTES, directory, page, pointer::Pointer, row};
+use std::collections::BTreeMap;
+
+pub const HARNESSES: &[(&str, Harness)] = &[
+    ("gpt", partition_table),
+    ("fat", file_system),
+    ("cidata", cidata),
+    ("log-superblock", |it| {
+        accepted(Superblock::parse(&with_checksum(it)))
+    }),
+    ("log-batch", log_batch),
+    ("log-message", |it| accepted(chronicle::Message::parse(it))),
+    ("audit-record", |it| {
+        accepted(audit::kept::Record::parse(it))
+    }),
+    ("volume-rows", |it| {
+        accepted(row::Record::parse(it, &mut |_, _| Ok(())))
+    }),
+    ("volume-page", volume_page),
+    ("volume-directory", |it| {
+        accepted(directory::entry(&padded::<BLOCK_BYTES>(it), directory::bucket_of("key"), 0).ok()?)
+    }),
+];
+
+const SECTORS: u64 = 1 << 17;
+
+/// A sparse disk. A message is the number of a sector, in two bytes, and its content.
+struct Disk(BTreeMap<u64, Sector>);
+
+impl Disk {
+    fn new(input: &[u8]) -> Self {
+        let sectors = messages(input).filter_map(|it| it.split_first_chunk());
+        Self(
+            sectors
+                .map(|(number, bytes)| (u16::from_be_bytes(*number).into(), padded(bytes)))
+                .collect(),
+        )
+    }
+
+    fn get(&self, sector: u64) -> &Sector {
+        self.0.get(&sector).unwrap_or(&[0; _])
+    }
+}
+
+impl Sectors for Disk {
+    fn stamp(&self) -> Stamp {
+        Stamp { date: 0, time: 0 }
+    }
+
+    fn read(&mut self, sector: u64) -> Result<&Sector, Stop> {
+        assert!(sector < SECTORS, "read outside of the partition");
+        Ok(self.get(sector))
+    }
+
+    fn change(&mut self, sector: u64, _: Stage) -> Result<&mut Sector, Stop> {
+        panic!("reading changed sector {sector}")
+    }
+
+    fn replace(&mut self, sector: u64, stage: Stage) -> Result<&mut Sector, Stop> {
+        self.change(sector, stage)
+    }
+}
+
+/// Lists directories and reads the start of each file. Accepted if a file has data.
+fn file_system(input: &[u8]) -> Option<()> {
+    let disk = &mut Disk::new(input);
+    let geometry = &Geometry::parse(disk.get(0), SECTORS).ok()?;
+    let (mut walks, mut has_data) = (vec![fat::Walk::new(geometry.root_cluster())], false);
+    // Directories may contain themselves.
+    for _ in 0..64 {
+        let Some(walk) = walks.last_mut() else { break };
+        let Some(item) = walk.next(disk, geometry).ok()? else {
+            walks.pop();
+            continue;
+        };
+        std::hint::black_box(item.name.to_string());
+        if item.is_directory {
+            walks.push(fat::Walk::new(item.first));
+            continue;
+        }
+        let mut reading = fat::Reading::new(item.first, item.size);
+        for _ in 0..16 {
+            if !reading.is_done() {
+                reading
+                    .next(disk, geometry, &mut |_| has_data = true)
+                    .ok()?;
+            }
+        }
+    }
+    has_data.then_some(())
+}
+
+fn cidata(input: &[u8]) -> Option<()> {
+    let disk = Disk::new(input);
+    let files = cloud::volume::read(SECTORS, &mut |sector| Some(*disk.get(sector)))?;
+    accepted(files.ok()?.concat().bytes())
+}
+
+/// The input is the header, followed directly by the entries.
+fn partition_table(input: &[u8]) -> Option<()> {
+    let (header, entries) = input.split_at_checked(92)?;
+    let mut sector = padded(header);
+    sector[16..20].copy_from_slice(&crc32(header).to_le_bytes());
+    let mut header = gpt::Header::parse(&sector, 1, SECTORS).ok()?;
+    let mut entries = entries.to_vec();
+    entries.resize(header.entries_bytes(), 0);
+    header.entries_crc = crc32(&entries);
+    let partitions = gpt::Table::parse(&header, &entries).ok()?.partitions;
+    assert!(partitions.iter().all(|it| it.first + it.sectors <= SECTORS));
+    accepted(partitions)
+}
+
+fn with_checksum(bytes: &[u8]) -> Vec<u8> {
+    [bytes, &crc32c(bytes).to_le_bytes()].concat()
+}
+
+fn log_batch(input: &[u8]) -> Option<()> {
+    let (header, records) = input.split_at_checked(72)?;
+    let batch = [&with_checksum(header), records].concat();
+    Header::parse(&batch)?.records(&batch, |_, _| {}).ok()
+}
+
+fn volume_page(input: &[u8]) -> Option<()> {
+    let (mut bytes, root) = (padded::<BLOCK_BYTES>(input), page::Place::root(1));
+    page::set_header(&mut bytes, root, 9);
+    let pointer = Pointer {
+        block: 1,
+        crc: crc32c(&bytes),
+        birth: 9,
+    };
+    page::check(&bytes, root, &pointer, 1000).ok()
+}

@@ -1,0 +1,89 @@
+//! HTTP/1 as the API, the client, the mesh, S3 and request handlers read it.
+
+use crate::{Harness, accepted, messages, text};
+use rayos_kernel::api::line;
+use rayos_kernel::base::span::Context;
+use rayos_kernel::cluster::diststore::s3;
+use rayos_kernel::mesh::gateway::message::{Request, Response};
+use rayos_kernel::net::http::{Chunked, Url, client, find_end, parse_head, websocket};
+use rayos_kernel::workloads::containers::handler::cgi;
+
+pub const HARNESSES: &[(&str, Harness)] = &[
+    ("request", request),
+    ("response", |it| accepted(client::answer::parse(it).ok()?)),
+    ("chunked", chunked),
+    ("websocket", |it| {
+        accepted(websocket::Frame::parse(it, 1024).ok()?)
+    }),
+    ("mesh-request", mesh_request),
+    ("mesh-response", mesh_response),
+    ("s3-request", s3_request),
+    ("s3-xml", s3_xml),
+    ("cgi", |it| {
+        accepted(cgi::response(it, cgi::Delivery::default(), ""))
+    }),
+    ("url", |it| accepted(Url::parse(text(it)?))),
+    ("traceparent", |it| accepted(Context::parse(it))),
+];
+
+fn request(input: &[u8]) -> Option<()> {
+    let (bytes, body) = input.split_at(find_end(input, 0).ok()??);
+    let head = parse_head(bytes).ok()?;
+    accepted(line::build(head.path.trim_start_matches('/'), body));
+    accepted(cgi::variables(&head, bytes, None))
+}
+
+/// The result must not depend on how TCP splits the body.
+fn chunked(input: &[u8]) -> Option<()> {
+    let decode = |piece_bytes: usize| {
+        let (mut decoder, mut rest, mut data) = (Chunked::default(), input, Vec::new());
+        while !decoder.is_done() && !rest.is_empty() {
+            let (framing, length) = decoder.next(&rest[..rest.len().min(piece_bytes)]).ok()?;
+            data.extend_from_slice(&rest[framing..][..length]);
+            rest = &rest[framing + length..];
+        }
+        decoder.is_done().then_some((data, rest))
+    };
+    let whole = decode(usize::MAX);
+    assert_eq!(whole, decode(1));
+    accepted(whole)
+}
+
+fn mesh_request(input: &[u8]) -> Option<()> {
+    let (mut request, mut head) = (Request::parse(input).ok()??, Vec::new());
+    accepted(request.cookie("id"));
+    request.write([10, 0, 0, 2].into(), &mut head);
+    assert_crlf(&head);
+    messages(&input[request.length..]).try_for_each(|it| accepted(request.body.advance(it)))
+}
+
+fn mesh_response(input: &[u8]) -> Option<()> {
+    let (mut response, mut head) = (Response::parse(input, false).ok()??, Vec::new());
+    response.write("", &mut head);
+    assert_crlf(&head);
+    messages(&input[response.length..]).try_for_each(|it| accepted(response.body.advance(it)))
+}
+
+/// Servers disagree about a bare CR or LF, so forwarding one allows request smuggling.
+fn assert_crlf(head: &[u8]) {
+    let is_paired = |pair: &[u8]| (pair[0] == b'\r') == (pair[1] == b'\n');
+    assert!(head.windows(2).all(is_paired), "{}", head.escape_ascii());
+}
+
+fn s3_request(input: &[u8]) -> Option<()> {
+    const START_OF_2027: u64 = 1_798_761_600;
+    let request = s3::request::Request::parse(input).ok()?;
+    std::hint::black_box((request.kept_headers(), request.limit("max-keys")));
+    accepted(request.matches("if-match", Some("tag")));
+    let signed = s3::signature::Signed::of(&request, START_OF_2027).ok()?;
+    assert!(
+        signed.check(&request, "secret").is_err(),
+        "forged signature"
+    );
+    Some(())
+}
+
+fn s3_xml(input: &[u8]) -> Option<()> {
+    let objects = s3::xml::elements(text(input)?, "Object");
+    accepted(s3::xml::text_of(objects.first()?, "Key"))
+}

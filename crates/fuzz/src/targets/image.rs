@@ -1,0 +1,40 @@
+//! Images of containers and virtual machines, and the instructions that the monitor emulates.
+
+use crate::{Harness, accepted, messages, text};
+use rayos_kernel::base::virtual_processor::State;
+use rayos_kernel::memory::guest::GuestMemory;
+use rayos_kernel::workloads::containers::{program::Program, registry};
+use rayos_kernel::workloads::guests::{access, linux::Loader};
+
+pub const HARNESSES: &[(&str, Harness)] = &[
+    ("wasm", |it| {
+        accepted(Program::check(it).and_then(|()| Program::new(it)))
+    }),
+    ("oci-manifest", |it| accepted(registry::parse_manifest(it))),
+    ("oci-reference", |it| {
+        accepted(registry::Reference::parse(text(it)?))
+    }),
+    ("bzimage", bzimage),
+    ("instruction", instruction),
+];
+
+fn bzimage(input: &[u8]) -> Option<()> {
+    let (mut loader, memory) = (Loader::default(), &mut GuestMemory::new(4 << 20).ok()?);
+    messages(input)
+        .try_for_each(|it| loader.add_kernel(memory, it))
+        .ok()?;
+    loader.add_ram_disk(memory, b"initrd").ok()?;
+    loader.finish(memory, &mut State::default(), &[], "").ok()
+}
+
+/// The input is the instruction pointer and the guest's memory, which starts with its page table.
+fn instruction(input: &[u8]) -> Option<()> {
+    let (ip, bytes) = input.split_first_chunk()?;
+    let mut memory = GuestMemory::new(2 << 20).ok()?;
+    memory.write(0, bytes)?;
+    let state = State {
+        ip: u64::from_le_bytes(*ip),
+        ..State::default()
+    };
+    accepted(access::decode(&state, &memory))
+}

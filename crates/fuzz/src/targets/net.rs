@@ -1,0 +1,158 @@
+//! Frames for the network stack, and the protocols on top of UDP.
+
+use crate::{Harness, accepted, messages, padded};
+use rayos_kernel::base::config::Config;
+use rayos_kernel::base::network_port::NetworkPort;
+use rayos_kernel::base::time::{Duration, Instant};
+use rayos_kernel::drivers::handlers::DeviceHandlers;
+use rayos_kernel::net::checksum::{Sum, checksum};
+use rayos_kernel::net::fabric::{bpdu::Bpdu, names::Query};
+use rayos_kernel::net::network::{Network, Setup};
+use rayos_kernel::net::ports::Ports;
+use rayos_kernel::net::{dhcp, dns, mdns, ntp};
+use rayos_sim::segment::{Segment, SegmentPort};
+use std::net::IpAddr;
+
+pub const HARNESSES: &[(&str, Harness)] = &[
+    ("frames", frames),
+    ("bpdu", |it| accepted(Bpdu::parse(it))),
+    ("dhcp", |it| {
+        accepted(dhcp::Repr::parse(it, &mut dhcp::Flaws::default()))
+    }),
+    ("dns-query", dns_query),
+    ("dns-reply", dns_reply),
+    ("mdns", |it| {
+        accepted(mdns::message::parse(
+            it,
+            &dns::Name::parse("node.local")?,
+            "node",
+        ))
+    }),
+    ("ntp", |it| accepted(ntp::message::parse(it, 1))),
+];
+
+const TCP: u8 = 6;
+
+fn dns_query(input: &[u8]) -> Option<()> {
+    let local = Query::parse(input).map(|it| it.answer(Some([10, 0, 0, 1].into())));
+    dns::Question::parse(input)?.reply(dns::Verdict::NoSuchName);
+    accepted(local)
+}
+
+fn dns_reply(input: &[u8]) -> Option<()> {
+    let name = dns::Name::parse("a.test")?;
+    let parse = |kind| dns::message::parse(input, 1, &name, kind);
+    accepted(parse(dns::Kind::A).or(parse(dns::Kind::Aaaa)))
+}
+
+struct OnePort(SegmentPort);
+
+impl Ports for OnePort {
+    fn port(&mut self, index: usize) -> Option<&mut dyn NetworkPort> {
+        (index == 0).then_some(&mut self.0)
+    }
+}
+
+/// A message is an Ethernet frame without its addresses; an empty one lets time pass. Accepted if the node sends an IP
+/// packet other than a TCP reset to the peer after the last frame.
+fn frames(input: &[u8]) -> Option<()> {
+    let config = Config::parse("ip=10.0.0.1/24 gateway=10.0.0.2 services=echo,discard");
+    let mut network = Network::new(Setup {
+        secret: [7; 32],
+        memory_bytes: 16 << 20,
+        tcp_buffer_bytes: 1 << 20,
+        address: config.ip,
+        gateway: config.gateway,
+        lan: None,
+        services: config.services,
+    });
+    let segment = Segment::new(0);
+    let (mut port, mut peer) = (OnePort(segment.join("eth0")), segment.join("peer"));
+    let addresses = [port.0.hardware_address(), peer.hardware_address()];
+    let (mut handlers, mut now) = (DeviceHandlers::new(), Instant::ZERO);
+    let (mut initial_sequence, mut has_replied) = (0, false);
+    // The node probes its addresses first.
+    for message in [&[][..]; 6].into_iter().chain(messages(input).take(64)) {
+        if let Some((ether_type, packet)) = message.split_at_checked(2) {
+            let mut packet = packet.to_vec();
+            fix_up(&mut packet, initial_sequence);
+            peer.send(&[addresses.as_flattened(), ether_type, &packet].concat());
+        }
+        let step = Duration::from_millis(if message.is_empty() { 1000 } else { 1 });
+        now = now + step;
+        port.0.advance(now);
+        network.receive(now, &mut port, &mut handlers);
+        network.step(now, &mut port, &mut handlers);
+        network.transmit(now, &mut port, &mut handlers);
+        now = now + step;
+        peer.advance(now);
+        has_replied = false;
+        while let Some(frame) = peer.fetch() {
+            let Some((protocol, start, _)) = transport(&frame[14..]) else {
+                continue;
+            };
+            let header: [u8; 14] = padded(&frame[14 + start..]);
+            let [is_syn, is_reset] = [2, 4].map(|flag| protocol == TCP && header[13] & flag != 0);
+            if is_syn {
+                initial_sequence = u32::from_be_bytes(padded(&header[4..]));
+            }
+            has_replied |= frame.starts_with(&addresses[1]) && !is_reset;
+        }
+    }
+    has_replied.then_some(())
+}
+
+/// The protocol of an IP packet, the offset of its payload, and its addresses.
+fn transport(packet: &[u8]) -> Option<(u8, usize, [IpAddr; 2])> {
+    let header: [u8; 40] = padded(packet);
+    let (protocol, start, addresses) = match header[0] {
+        0x45..=0x4f => (
+            header[9],
+            usize::from(header[0] & 15) * 4,
+            [12, 16].map(|at| padded::<4>(&header[at..]).into()),
+        ),
+        0x60..=0x6f => (
+            header[6],
+            40,
+            [8, 24].map(|at| padded::<16>(&header[at..]).into()),
+        ),
+        _ => return None,
+    };
+    (start <= packet.len()).then_some((protocol, start, addresses))
+}
+
+/// Fills in what a fuzzer cannot guess: the IP length and the checksums where they are zero. TCP's acknowledgment
+/// number becomes relative to the node's initial sequence number.
+fn fix_up(packet: &mut [u8], initial_sequence: u32) -> Option<()> {
+    let fill = |bytes: &mut [u8], at: usize, value: u16| {
+        if let Some(field @ [0, 0]) = bytes.get_mut(at..at + 2) {
+            field.copy_from_slice(&value.to_be_bytes());
+        }
+    };
+    let (protocol, start, [source, destination]) = transport(packet)?;
+    let (header, payload) = packet.split_at_mut(start);
+    if source.is_ipv4() {
+        fill(header, 2, (start + payload.len()) as u16);
+        let sum = checksum(header);
+        fill(header, 10, sum);
+    } else {
+        fill(header, 4, payload.len() as u16);
+    }
+    if protocol == TCP {
+        let ack = payload.get_mut(8..)?.first_chunk_mut()?;
+        *ack = initial_sequence
+            .wrapping_add(u32::from_be_bytes(*ack))
+            .to_be_bytes();
+    }
+    let pseudo_header = Sum::pseudo_header(source, destination, protocol, payload.len());
+    let (mut sum, at) = match protocol {
+        1 => (Sum::new(), 2),
+        TCP => (pseudo_header, 16),
+        17 => (pseudo_header, 6),
+        58 => (pseudo_header, 2),
+        _ => return None,
+    };
+    sum.add(payload);
+    fill(payload, at, sum.checksum());
+    Some(())
+}

@@ -1,0 +1,207 @@
+//! The store: sequences of commands on two replicas, RESP, log entries and snapshots.
+
+use crate::{Harness, accepted, messages};
+use rayos_kernel::base::{crc32c::crc32c, time::Instant};
+use rayos_kernel::cluster::store::clients::Clients;
+use rayos_kernel::cluster::store::commands::{GROUPS, find};
+use rayos_kernel::cluster::store::entry::{Stamp, stamp};
+use rayos_kernel::cluster::store::session::{Need, Node, Session};
+use rayos_kernel::cluster::store::state::{Restore, State};
+
+pub const HARNESSES: &[(&str, Harness)] = &[
+    ("commands", commands),
+    ("resp", resp),
+    ("entries", entries),
+    ("snapshot", snapshot_records),
+];
+
+const QUOTA_BYTES: u64 = 4 << 20;
+/// Of all requests of an input, after repetitions are expanded.
+const EXPANDED_BYTES_MAX: usize = 2 << 20;
+
+/// A leader with two clients, and a follower that applies the same log.
+struct Cluster {
+    leader: State,
+    follower: State,
+    clients: Clients,
+    sessions: [Session; 2],
+    now_ms: u64,
+    has_replied: bool,
+    has_failed: bool,
+}
+
+fn node(state: &State, now_ms: u64) -> Node<'_> {
+    Node {
+        state,
+        now: Instant::from_nanos(now_ms * 1_000_000),
+        now_ms,
+        password: None,
+        number: 1,
+        port: 6379,
+        replicas: 2,
+        quota: QUOTA_BYTES,
+    }
+}
+
+impl Cluster {
+    fn new() -> Self {
+        let mut clients = Clients::default();
+        Self {
+            leader: State::default(),
+            follower: State::default(),
+            sessions: [1, 2].map(|id| Session::new(id, &mut clients)),
+            clients,
+            now_ms: 1_000_000,
+            has_replied: false,
+            has_failed: false,
+        }
+    }
+
+    fn send(&mut self, client: usize, mut bytes: &[u8]) {
+        self.has_replied = false;
+        while self.step(client, &mut bytes) | self.step(1 - client, &mut &[][..]) {}
+    }
+
+    /// Returns whether the session made progress.
+    fn step(&mut self, client: usize, bytes: &mut &[u8]) -> bool {
+        let (session, clients, now_ms) =
+            (&mut self.sessions[client], &mut self.clients, self.now_ms);
+        let taken = session.step(bytes, &node(&self.leader, now_ms), clients);
+        *bytes = &bytes[taken..];
+        let need = session.need();
+        let is_busy = need.is_some();
+        match need {
+            None => {}
+            Some(Need::Read) => session.read(&node(&self.leader, now_ms), now_ms, clients),
+            Some(Need::Write(entry)) => {
+                let mut entry = entry.to_vec();
+                let executed = stamp(
+                    &mut entry,
+                    Stamp {
+                        now_ms,
+                        seed: now_ms,
+                        quota: QUOTA_BYTES,
+                    },
+                )
+                .and_then(|()| self.follower.apply(&entry, &mut Clients::default(), None))
+                .and_then(|_| self.leader.apply(&entry, clients, Some(session.replies())))
+                .unwrap_or_else(|error| panic!("a session proposed a bad entry: {error}"));
+                session.executed(executed, &node(&self.leader, now_ms), clients);
+            }
+        }
+        let sent = session.output().len();
+        self.has_replied |= sent > 0;
+        self.has_failed |= session.output().starts_with(b"-");
+        session.on_sent(sent);
+        clients.deliver(&mut |id, event| self.sessions[id as usize - 1].on_event(event));
+        is_busy || taken + sent > 0
+    }
+
+    /// Checks that the replicas agree, then restarts the follower from its snapshot.
+    fn compare(&mut self) {
+        let bytes = snapshot(&mut self.follower);
+        assert!(bytes == snapshot(&mut self.leader), "the replicas differ");
+        self.follower = restore(&bytes).unwrap_or_else(|| panic!("a snapshot cannot be restored"));
+    }
+
+    /// Accepted if the last request got a reply, and no reply was an error.
+    fn finish(mut self) -> Option<()> {
+        self.compare();
+        for session in self.sessions {
+            session.close(&mut self.clients);
+        }
+        (self.has_replied && !self.has_failed).then_some(())
+    }
+}
+
+fn snapshot(state: &mut State) -> Vec<u8> {
+    state.begin_snapshot();
+    let pieces: Vec<_> = std::iter::from_fn(|| state.next_snapshot_piece(1 << 16)).collect();
+    pieces.concat()
+}
+
+fn restore(bytes: &[u8]) -> Option<State> {
+    let mut restore = Restore::default();
+    restore.push(bytes).ok()?;
+    restore.finish().ok()
+}
+
+/// Commands are separated by `;`. `>` switches the client, `+` lets a second pass, and `!` restarts the follower.
+fn commands(input: &[u8]) -> Option<()> {
+    let (mut cluster, mut client, mut free_bytes) = (Cluster::new(), 0, EXPANDED_BYTES_MAX);
+    for line in String::from_utf8_lossy(input)
+        .split_terminator(';')
+        .take(24)
+    {
+        match line.trim() {
+            ">" => client = 1 - client,
+            "+" => cluster.now_ms += 1000,
+            "!" => cluster.compare(),
+            line => cluster.send(client, &request(line, &mut free_bytes)?),
+        }
+    }
+    cluster.finish()
+}
+
+/// An unknown name selects some command of the table, and missing arguments are added. `a*3` stands for `a a a`, `a#3`
+/// for `a0 a1 a2`, and `a^3` for `aaa`.
+fn request(line: &str, free_bytes: &mut usize) -> Option<Vec<u8>> {
+    let mut words = line.split(' ');
+    let name = words.next()?.as_bytes();
+    let table = || GROUPS.iter().flat_map(|group| group.commands);
+    let command = find(name).or_else(|| table().nth(crc32c(name) as usize % table().count()))?;
+    let (mut body, mut count) = (String::new(), 0);
+    let mut push = |word: &str| {
+        let encoded = format!("${}\r\n{word}\r\n", word.len());
+        *free_bytes = free_bytes.checked_sub(encoded.len())?;
+        body += &encoded;
+        count += 1;
+        Some(count)
+    };
+    let mut pushed = push(command.name)?;
+    for word in words {
+        let repetition = word.rfind(['*', '#', '^']).and_then(|at| {
+            Some((
+                &word[..at],
+                &word[at..=at],
+                word[at + 1..].parse::<u16>().ok()?,
+            ))
+        });
+        pushed = match repetition {
+            Some((stem, "*", times)) => (0..times).try_fold(pushed, |_, _| push(stem)),
+            Some((stem, "#", times)) => {
+                (0..times).try_fold(pushed, |_, it| push(&format!("{stem}{it}")))
+            }
+            Some((stem, _, times)) if stem.len() <= 32 => push(&stem.repeat(times.into())),
+            _ => push(word),
+        }?;
+    }
+    while pushed < u32::from(command.arity.unsigned_abs()) {
+        pushed = push("1")?;
+    }
+    Some(format!("*{count}\r\n{body}").into())
+}
+
+fn resp(input: &[u8]) -> Option<()> {
+    let mut cluster = Cluster::new();
+    messages(input).for_each(|it| cluster.send(0, it));
+    cluster.finish()
+}
+
+fn entries(input: &[u8]) -> Option<()> {
+    let (mut state, mut clients) = (State::default(), Clients::default());
+    messages(input)
+        .take(24)
+        .try_for_each(|it| accepted(state.apply(it, &mut clients, None)))
+}
+
+/// The first message is the header; the others are records without their length. The checksum is added.
+fn snapshot_records(input: &[u8]) -> Option<()> {
+    let mut messages = messages(input);
+    let mut bytes = messages.next()?.to_vec();
+    for (kind, content) in messages.filter_map(|it| it.split_at_checked(1)) {
+        bytes.extend([kind, &(content.len() as u32).to_le_bytes(), content].concat());
+    }
+    bytes.extend([&[4, 4, 0, 0, 0][..], &crc32c(&bytes).to_le_bytes()].concat());
+    accepted(snapshot(&mut restore(&bytes)?))
+}

@@ -1,0 +1,59 @@
+//! Settings, configuration files, rules and shell input.
+
+use crate::{Harness, accepted, messages, text};
+use rayos_kernel::base::{alert_rule, config::Config, time::Instant};
+use rayos_kernel::boot::cloud;
+use rayos_kernel::net::firewall;
+use rayos_kernel::security::policy;
+use rayos_kernel::shell::keys::Decoder;
+use rayos_kernel::shell::parse::{Line, Scratch};
+use rayos_kernel::workloads::{containers::compose, guests};
+
+pub const HARNESSES: &[(&str, Harness)] = &[
+    ("settings", |it| {
+        Config::parse(text(it)?).problems.is_empty().then_some(())
+    }),
+    ("cloud-init", cloud_init),
+    ("compose", |it| accepted(compose::parse(text(it)?))),
+    ("compose-deploy", |it| {
+        accepted(compose::parse_deployed(text(it)?))
+    }),
+    ("vm", |it| {
+        accepted(guests::settings::Settings::parse("vm", &words(it)?))
+    }),
+    ("firewall", |it| {
+        accepted(firewall::words::parse_rule(&words(it)?))
+    }),
+    ("policy", |it| {
+        accepted(policy::words::parse_rule(&words(it)?))
+    }),
+    ("alert", |it| accepted(alert_rule::Rule::parse(text(it)?))),
+    ("shell", |it| {
+        accepted(
+            Line::parse(text(it)?, &mut Scratch::new())
+                .ok()?
+                .commands()
+                .last(),
+        )
+    }),
+    ("keys", keys),
+];
+
+fn words(input: &[u8]) -> Option<Vec<&str>> {
+    Some(text(input)?.split(' ').collect())
+}
+
+/// The messages are `meta-data`, `network-config` and `user-data`.
+fn cloud_init(input: &[u8]) -> Option<()> {
+    let mut files = messages(input).map(String::from_utf8_lossy);
+    let files = std::array::from_fn(|_| files.next().unwrap_or_default().into());
+    accepted(cloud::settings::translate(&files).ok()?)
+}
+
+fn keys(input: &[u8]) -> Option<()> {
+    let mut decoder = Decoder::new();
+    let counts = input
+        .iter()
+        .map(|it| decoder.step(Instant::ZERO, *it).len());
+    (counts.sum::<usize>() > 0).then_some(())
+}
