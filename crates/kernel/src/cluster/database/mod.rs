@@ -34,9 +34,9 @@ mod watch;
 mod writes;
 
 pub use super::store::state::system::{Condition, SystemError, SystemResult, Update};
+pub use kv::request;
 pub use message::Label;
 pub use replica::{Replica, Trouble};
-pub use kv::request;
 pub use system::update;
 pub use turn::ENTRY;
 

@@ -111,10 +111,13 @@ impl Running {
             sharding: Sharding::new(setup, recovered),
             founding: Founding::new(facts.founders, facts.is_alone, quota),
             writes: Writes::new(boot, settings.entry_bytes_max()),
-            system: SystemQueue::new(Member {
-                node,
-                identity: !boot.identity,
-            }, settings.entry_bytes_max()),
+            system: SystemQueue::new(
+                Member {
+                    node,
+                    identity: !boot.identity,
+                },
+                settings.entry_bytes_max(),
+            ),
             watches: Watches::default(),
             orders: Orders::default(),
             tracks: Tracks::default(),

@@ -10,7 +10,6 @@
 
 use super::STORE_ENTRY_BYTES_MAX;
 use super::arguments::{Arguments, push_word};
-use super::commands;
 use super::parts::{Owner, Part};
 use super::resp::Protocol;
 use super::sharding::{is_global, keys_of};
@@ -18,8 +17,8 @@ use super::state::system::SystemRequest;
 use alloc::vec::Vec;
 use core::fmt;
 
-/// Raise it when a command is added or does something else than before, and say so there (`Command::since`): a node that
-/// does not know the version stops there, instead of deriving another state than the others.
+/// Raise it when a command is added or changes its behaviour. A node that does not know the version of an entry stops
+/// there, instead of deriving another state than the others.
 const VERSION: u8 = 5;
 /// Of entries with nothing newer, so that older nodes can go on.
 const FIRST_VERSION: u8 = 1;
@@ -261,7 +260,7 @@ impl Draft {
                 0
             };
         let mut bytes = header(flags, database).to_vec();
-        bytes[0] = SYSTEM_VERSION;
+        bytes[0] = VERSION;
         let mut words = Vec::new();
         for watched in watched {
             push_word(&mut words, &watched.key);
@@ -285,8 +284,6 @@ impl Draft {
         if has_room {
             words.write_to(&mut self.bytes);
             self.commands += 1;
-            let since = commands::find(words.at(0)).map_or(0, |command| command.since);
-            self.bytes[0] = self.bytes[0].max(since);
         }
         has_room
     }

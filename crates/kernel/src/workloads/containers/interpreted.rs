@@ -6,16 +6,17 @@ use super::migration::transit::{self, Innards, Transit};
 use super::program::{Code, Running, TABLE_ELEMENTS_MAX, TABLES_MAX, Trouble, Turn, ask, check};
 use super::sections;
 use crate::base::digest::Digest;
+use crate::base::heap;
 use crate::workloads::wasi::{Arguments, EXIT, Function, IMPORTS, MODULE, Stop, World};
 use alloc::boxed::Box;
 use alloc::string::ToString;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::fmt;
+use wasmi::errors::LimiterError;
 use wasmi::{
-    Caller, Config, Engine, Error, ExternType, FuncType, Linker, Memory, Module, ResumableCall,
-    ResumableCallHostTrap, ResumableCallOutOfFuel, Store, StoreLimits, StoreLimitsBuilder, Val,
-    ValType,
+    Caller, Config, Engine, Error, ExternType, FuncType, Linker, Memory, Module, ResourceLimiter,
+    ResumableCall, ResumableCallHostTrap, ResumableCallOutOfFuel, Store, Val, ValType,
 };
 
 /// Instructions of a slice, about: some milliseconds.
@@ -46,7 +47,7 @@ struct Instance {
 struct Inside {
     world: World,
     memory: Option<Memory>,
-    limits: StoreLimits,
+    limits: Limits,
     /// The function that waits, with its arguments.
     waiting: Option<(Function, Arguments)>,
     stop: Option<Stop>,
@@ -144,16 +145,49 @@ impl Code for Program {
     }
 
     fn start(&self, world: World, memory_bytes: usize) -> Result<Box<dyn Running>, Trouble> {
-        let limits = StoreLimitsBuilder::new()
-            .memory_size(memory_bytes)
-            .table_elements(TABLE_ELEMENTS_MAX)
-            .tables(TABLES_MAX)
-            .build();
-        Ok(instance(self.clone(), world, limits))
+        Ok(instance(self.clone(), world, Limits { memory_bytes }))
     }
 }
 
-fn instance(program: Program, world: World, limits: StoreLimits) -> Box<dyn Running> {
+/// The limits of a container, and of the heap. wasmi checks the maxima that a module declares.
+struct Limits {
+    memory_bytes: usize,
+}
+
+impl ResourceLimiter for Limits {
+    fn memory_growing(
+        &mut self,
+        current: usize,
+        desired: usize,
+        _: Option<usize>,
+    ) -> Result<bool, LimiterError> {
+        // The memory is a vector, which may double.
+        Ok(desired <= self.memory_bytes && heap::can_allocate(desired.max(2 * current)))
+    }
+
+    fn table_growing(
+        &mut self,
+        _: usize,
+        desired: usize,
+        _: Option<usize>,
+    ) -> Result<bool, LimiterError> {
+        Ok(desired <= TABLE_ELEMENTS_MAX && heap::can_allocate(desired * size_of::<u64>()))
+    }
+
+    fn instances(&self) -> usize {
+        1
+    }
+
+    fn tables(&self) -> usize {
+        TABLES_MAX
+    }
+
+    fn memories(&self) -> usize {
+        1
+    }
+}
+
+fn instance(program: Program, world: World, limits: Limits) -> Box<dyn Running> {
     let mut store = Store::new(
         program.module.engine(),
         Inside {

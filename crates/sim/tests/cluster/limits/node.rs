@@ -35,7 +35,8 @@ impl Lab {
     fn new() -> Self {
         let segment = Segment::new(1);
         let mut world = World::single(Settings {
-            command_line: "shell=framed observe=off ip=10.77.0.2/24 store-password=correct-horse".into(),
+            command_line: "shell=framed observe=off ip=10.77.0.2/24 store-password=correct-horse"
+                .into(),
             segments: vec![segment.clone()],
             disks: vec![DiskSettings::ssd(512)],
             ..Settings::default()

@@ -29,9 +29,12 @@ impl Running {
             // What is not understood is counted there.
             let _ = raft.receive(now, NodeId(from), message);
         }
-        if self.is_serving(now) { self.system.flush(now, &mut self.replica.raft, cluster, |raft, entry| {
-            propose(raft, entry, facts, &mut self.prng).is_some()
-        }); }
+        if self.is_serving(now) {
+            self.system
+                .flush(now, &mut self.replica.raft, cluster, |raft, entry| {
+                    propose(raft, entry, facts, &mut self.prng).is_some()
+                });
+        }
         let mut reply = Vec::new();
         while let Some((from, message)) = cluster.take(Channel::Store) {
             let node = NodeId(from);

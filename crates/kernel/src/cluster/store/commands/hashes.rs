@@ -36,8 +36,7 @@ pub const ROWS: &[Command] = &[
     grow("hincrbyfloat", 4, KEY, add_float),
     read("hrandfield", -2, KEY, random).visits(),
     read("hscan", -3, KEY, scan),
-    write("rayos.hswap", -3, KEY, swap)
-        .note("only replays the logs of earlier versions"),
+    write("rayos.hswap", -3, KEY, swap).note("only replays the logs of earlier versions"),
 ];
 
 /// The key, a number of conditions, then fields with values: first those that must be there, then those to set. An empty

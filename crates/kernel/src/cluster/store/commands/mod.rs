@@ -17,7 +17,6 @@ mod strings;
 
 use super::STORE_REPLY_BYTES_MAX;
 use super::arguments::Arguments;
-use super::budget::BOUNDED_VERSION;
 use super::clients::Clients;
 use super::number::integer;
 use super::refusal::Refusal;
@@ -83,8 +82,6 @@ pub struct Command {
     pub may_grow: bool,
     pub waits: Option<Waiting>,
     work: Work,
-    /// The version of entries in which it was added or changed.
-    pub since: u8,
     /// How it differs from Redis.
     pub note: &'static str,
 }
@@ -103,7 +100,6 @@ const fn command(name: &'static str, arity: i8, keys: Keys, run: Run) -> Command
         may_grow: false,
         waits: None,
         work: Work::Constant,
-        since: BOUNDED_VERSION,
         note: "",
     }
 }

@@ -3,8 +3,8 @@
 use super::keyspace::Keyspace;
 use super::system::SYSTEM;
 use super::value::{Item, Stored, Value};
-use crate::cluster::store::budget::{Budget, hard_quota};
 use super::{State, legacy};
+use crate::cluster::store::budget::{Budget, hard_quota};
 use crate::cluster::store::clients::Clients;
 use crate::cluster::store::refusal::Refusal;
 

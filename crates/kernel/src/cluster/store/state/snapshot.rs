@@ -209,7 +209,10 @@ impl State {
             return;
         }
         let Some(keys) = self.databases.get_mut(progress.database) else {
-            let checksum = ready.chunks.iter().fold(progress.checksum, |sum, chunk| crc32c::extend(sum, chunk));
+            let checksum = ready
+                .chunks
+                .iter()
+                .fold(progress.checksum, |sum, chunk| crc32c::extend(sum, chunk));
             write_record(ready, END, &[&checksum.to_le_bytes()]);
             progress.is_ended = true;
             return;
