@@ -32,7 +32,7 @@ use watcher::{Origin, Watcher};
 
 limits! {
     /// Rules for alerts, the shipped ones included.
-    ALERT_RULES_MAX = 36;
+    ALERT_RULES_MAX = 35;
     /// Measurements that rules follow: one rule for every limit and service, and some for disks and cores.
     ALERT_SERIES_MAX = 512;
     /// Events that `monitor history` remembers.
