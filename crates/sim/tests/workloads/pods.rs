@@ -110,6 +110,19 @@ fn the_policy_binds_the_last_tenant_from_its_first_right_on() {
 }
 
 #[test]
+fn status_warns_about_a_disk_key_of_zeros() {
+    use rayos_kernel::security::measured::request::{KeySlot, NV_INDEX};
+    let mut node = Node::new("", Some(TpmSettings::default()));
+    node.0.put_file(0, "key", b"value").unwrap();
+    node.expect("containers secrets create key key", "stored");
+    assert!(!node.0.answer_of(0, "status").contains("all zeros"));
+    let tpm = node.0.machine(0).tpm.as_mut().unwrap();
+    tpm.nv_mut(NV_INDEX + KeySlot::Disk as u32).unwrap()[b"RAYOSKEY".len()..].fill(0);
+    node.cut_power();
+    node.expect("status", "the disk key is all zeros");
+}
+
+#[test]
 fn with_a_key_a_secret_is_not_on_the_disk_in_the_clear() {
     const VALUE: &str = "open-sesame";
     for (setting, has_tpm) in [("", false), ("disk-key=correct-horse", false), ("", true)] {
