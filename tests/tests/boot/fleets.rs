@@ -69,6 +69,7 @@ mod interop {
     /// A file of `examples/fleet`, moved into the lab's network and directory.
     fn example(lab: &Lab, name: &str) -> String {
         let text = fs::read_to_string(workspace::root().join("examples/fleet").join(name)).unwrap();
+        let text = text.replace("change-this-key", "key-of-the-fleet-0123456789abcdef");
         let directory = lab.scratch().path().to_str().unwrap();
         let text = text
             .replace("10.0.0.", "10.77.0.")
