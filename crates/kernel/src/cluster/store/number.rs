@@ -12,7 +12,9 @@ pub fn integer(word: &[u8]) -> Result<i64, Refusal> {
         [first, ..] => digits.len() < 20 && (b'1'..=b'9').contains(first),
         [] => false,
     };
-    let text = core::str::from_utf8(word).ok().filter(|_| is_canonical);
+    let text = is_canonical
+        .then(|| core::str::from_utf8(word).ok())
+        .flatten();
     text.and_then(|text| text.parse().ok())
         .ok_or(Refusal::NotInteger)
 }

@@ -185,7 +185,7 @@ fn data_cannot_outgrow_its_quota() {
     let long = "a".repeat(900_000);
     let fill = numbered("SETRANGE k# 1000000 x\n", 6);
     for lines in [
-        format!("MSET {}", numbered("# 1 ", 70_000)),
+        format!("{fill}MSET {}", numbered("# 1 ", 70_000)),
         numbered("SET # 1\n", 15) + &numbered(&format!("RENAME # #{long}\n"), 15),
         numbered(
             &format!("RPUSH #{}\nLTRIM # 0 0\n", " a".repeat(33_000)),

@@ -110,7 +110,8 @@ impl Service {
         (shard, replica): (ShardId, &mut Replica),
         stamp: &mut dyn FnMut() -> Stamp,
         post: &mut Post,
-        (clients, slice_end): (&mut Clients, usize),
+        clients: &mut Clients,
+        slice_end: usize,
     ) {
         for (label, answer) in core::mem::take(&mut replica.answers) {
             post.answer(now, (shard, label), &answer, false);

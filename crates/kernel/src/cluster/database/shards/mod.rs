@@ -326,7 +326,8 @@ impl Shards {
         for (shard, group) in &mut self.groups {
             if let Some(replica) = &mut group.replica {
                 replica.raft.step(now, moment.durable);
-                while clients.work < slice_end && replica.apply(clients, |_| None).is_some() {}
+                // Every shard applies at least one entry, so that a busy one cannot starve the others.
+                while replica.apply(clients, |_| None).is_some() && clients.work < slice_end {}
             }
             let replica = group.replica.as_deref().unwrap_or(first);
             if let Some(leader) = replica.raft.leader_node() {
@@ -403,7 +404,8 @@ impl Shards {
                 (*shard, replica),
                 &mut stamp,
                 &mut self.post,
-                (clients, slice_end),
+                clients,
+                slice_end,
             );
         }
     }

@@ -144,16 +144,14 @@ impl State {
             let result = if is_full && reply.weight() > TRANSACTION_WEIGHT_MAX {
                 Err(Refusal::LongTransaction)
             } else {
-                command.and_then(|command| {
-                    self.execute(
-                        (&entry, &budget),
-                        executed.commands,
-                        command,
-                        words,
-                        clients,
-                        &mut reply,
-                    )
-                })
+                self.execute(
+                    &entry,
+                    &budget,
+                    executed.commands,
+                    words,
+                    clients,
+                    &mut reply,
+                )
             };
             budget.record_command(elements, reply.weight_since(mark));
             executed.refused += usize::from(reply.end(mark, result).is_err());
@@ -255,13 +253,14 @@ impl State {
 
     fn execute(
         &mut self,
-        (entry, budget): (&Entry<'_>, &Budget),
+        entry: &Entry<'_>,
+        budget: &Budget,
         index: usize,
-        command: &Command,
         words: Arguments<'_>,
         clients: &mut Clients,
         reply: &mut Reply<'_>,
     ) -> Result<(), Refusal> {
+        let command = command_of(words)?;
         budget.charge(budget::request_work(words))?;
         let before = self.bytes();
         let needed = before + words.size() as u64;
