@@ -7,9 +7,7 @@ use rayos_kernel::workloads::containers::{program::Program, registry};
 use rayos_kernel::workloads::guests::{access, linux::Loader};
 
 pub const HARNESSES: &[(&str, Harness)] = &[
-    ("wasm", |it| {
-        accepted(Program::check(it).and_then(|()| Program::new(it)))
-    }),
+    ("wasm", |it| accepted(Program::check(it, 16 << 20))),
     ("oci-manifest", |it| accepted(registry::parse_manifest(it))),
     ("oci-reference", |it| {
         accepted(registry::Reference::parse(text(it)?))

@@ -208,7 +208,6 @@ impl Database {
                         .hear(now, Some(NO_DISK), streams, &mut self.clients);
                     return;
                 };
-                let denied = self.facts.denial.as_deref();
                 let voters = running.replica.raft.members().voters().count() as u32;
                 self.facts.replicas = voters / 2;
                 let left = running
@@ -222,6 +221,7 @@ impl Database {
                     let _ = running.replica.raft.hand_over(now, None);
                 }
                 running.receive(&mut self.facts, cluster, &mut around.spans);
+                let denied = self.facts.denial.as_deref();
                 self.server.hear(now, denied, streams, &mut self.clients);
                 let clients = (&mut self.server, &mut self.clients);
                 let spans = &mut around.spans;

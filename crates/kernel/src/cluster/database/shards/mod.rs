@@ -148,6 +148,8 @@ pub struct Shards {
     /// Since when this node, as a leader, knows of an unfinished transaction.
     unfinished: BTreeMap<(ShardId, TransactionId), Instant>,
     tend_at: Instant,
+    /// The next step applies entries from this shard on, so that a busy shard cannot starve later ones.
+    apply_from: ShardId,
     reported: Instant,
     prng: Prng,
 }
@@ -170,6 +172,7 @@ impl Shards {
             post: Post::new(setup.me.node.0, setup.buffer_bytes),
             unfinished: BTreeMap::new(),
             tend_at: Instant::ZERO,
+            apply_from: FIRST,
             reported: Instant::ZERO,
             prng,
         }
@@ -329,11 +332,19 @@ impl Shards {
         self.link.hub().now = now;
         self.follow_directory(moment, first);
         let mut has_won = false;
+        let apply_from = core::mem::take(&mut self.apply_from);
         let slice_end = clients.slice_end();
         for (shard, group) in &mut self.groups {
             if let Some(replica) = &mut group.replica {
                 replica.raft.step(now, moment.durable);
-                while clients.work < slice_end && replica.apply(clients, |_| None).is_some() {}
+                while *shard >= apply_from
+                    && clients.work < slice_end
+                    && replica.apply(clients, |_| None).is_some()
+                {
+                    if clients.work >= slice_end {
+                        self.apply_from = shard.wrapping_add(1);
+                    }
+                }
                 replica.step_down_if_stopped(now);
             }
             let replica = group.replica.as_deref().unwrap_or(first);
@@ -411,7 +422,8 @@ impl Shards {
                 (*shard, replica),
                 &mut stamp,
                 &mut self.post,
-                (clients, slice_end),
+                clients,
+                slice_end,
             );
         }
     }
