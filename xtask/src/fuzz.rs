@@ -71,6 +71,8 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
         // For libFuzzer, 0 means no limit.
         .arg(format!("-max_total_time={}", options.time.as_secs().max(1)))
         .args([
+            "-dict=crates/fuzz/dictionary.txt",
+            "-print_funcs=0",
             "-max_len=16384",
             "-timeout=60",
             "-entropic_scale_per_exec_time=1",

@@ -20,14 +20,6 @@ static TARGET: LazyLock<&Target> = LazyLock::new(|| {
 
 /// Prints an input file as a corpus entry, or writes the seeds to a corpus directory.
 fn prepare() -> io::Result<()> {
-    if env::var_os("V").is_some() {
-        for e in TARGET.entries() {
-            if TARGET.run(&e.input) != e.is_accepted {
-                println!("{:.90}", TARGET.format(&e.input));
-            }
-        }
-        std::process::exit(0);
-    }
     let path = env::args_os().nth(2).unwrap_or_default();
     let path = Path::new(&path);
     if path.is_file() {

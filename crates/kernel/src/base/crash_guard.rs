@@ -1,4 +1,4 @@
-//! Breaks crash loops: work that has crashed the kernel twice is not run again.
+//! Breaks crash loops: work that crashed the kernel twice is not run again.
 //!
 //! A kernel that panics or hangs saves the counts next to its crash record, and the next boot loads them. A clean
 //! reboot or a power cycle forgets them. That is how an operator retries, and it costs at most two more crashes.

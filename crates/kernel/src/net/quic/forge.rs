@@ -1,4 +1,4 @@
-//! Lets tests and fuzzers act as a peer that has the keys and breaks the rules.
+//! Lets tests and fuzzers act as a peer that has the keys and breaks rules.
 
 use super::Quic;
 use super::wire::NewHeader;
