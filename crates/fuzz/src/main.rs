@@ -28,6 +28,20 @@ fn prepare() -> io::Result<()> {
         for (index, entry) in TARGET.entries().iter().enumerate() {
             fs::write(path.join(format!("seed-{index}")), &entry.input)?;
         }
+        if TARGET.name == "node" {
+            let files = rayos_sim::scenario::files(Path::new("."))?;
+            let text: String = files
+                .iter()
+                .map(fs::read_to_string)
+                .collect::<Result<_, _>>()?;
+            for (index, line) in text
+                .lines()
+                .filter_map(|it| it.strip_prefix("> "))
+                .enumerate()
+            {
+                fs::write(path.join(format!("scenario-{index}")), format!("\0{line}"))?;
+            }
+        }
     }
     Ok(())
 }

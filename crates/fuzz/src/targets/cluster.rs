@@ -4,7 +4,7 @@ use crate::{Harness, accepted, messages};
 use rayos_kernel::base::time::{Duration, Instant};
 use rayos_kernel::cluster::raft::{self, Member, NodeId, Raft, Recovery, Start};
 use rayos_kernel::cluster::transport::{content::Content, datagram};
-use rayos_kernel::cluster::{bft, database, diststore, notary, traces};
+use rayos_kernel::cluster::{bft, bulk, database, diststore, notary, traces};
 use rayos_kernel::storage::log::LogModel;
 
 pub const HARNESSES: &[(&str, Harness)] = &[
@@ -26,6 +26,10 @@ pub const HARNESSES: &[(&str, Harness)] = &[
     ("diststore", diststore_peer),
     ("traces", |it| {
         accepted(traces::message::Message::parse(2, it))
+    }),
+    ("bulk", |it| accepted(bulk::stream::Head::parse(it))),
+    ("notary", |it| {
+        accepted(notary::founding::Introduction::parse(it))
     }),
 ];
 

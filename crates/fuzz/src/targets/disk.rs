@@ -4,6 +4,7 @@ use crate::{Harness, accepted, messages, padded};
 use rayos_kernel::base::{crc32::crc32, crc32c::crc32c};
 use rayos_kernel::boot::cloud;
 use rayos_kernel::resilience::chronicle;
+use rayos_kernel::resilience::update::{package::Package, state::BootState};
 use rayos_kernel::security::audit;
 use rayos_kernel::storage::fat::{self, Geometry, Sector, Sectors, Stage, Stamp, Stop};
 use rayos_kernel::storage::layout::gpt;
@@ -30,6 +31,7 @@ pub const HARNESSES: &[(&str, Harness)] = &[
     ("volume-directory", |it| {
         accepted(directory::entry(&padded::<BLOCK_BYTES>(it), directory::bucket_of("key"), 0).ok()?)
     }),
+    ("update", update),
 ];
 
 const SECTORS: u64 = 1 << 17;
@@ -139,4 +141,13 @@ fn volume_page(input: &[u8]) -> Option<()> {
         birth: 9,
     };
     page::check(&bytes, root, &pointer, 1000).ok()
+}
+
+/// The header of an update package, and the sector that says which kernel to boot.
+fn update(input: &[u8]) -> Option<()> {
+    assert!(
+        Package::open(&padded(input), &[1; 32]).is_err(),
+        "forged signature"
+    );
+    accepted(BootState::parse(&[0; 92], &padded::<512>(input)))
 }

@@ -3,7 +3,7 @@
 use crate::{Harness, accepted, messages, text};
 use rayos_kernel::base::virtual_processor::State;
 use rayos_kernel::memory::guest::GuestMemory;
-use rayos_kernel::workloads::containers::{program::Program, registry};
+use rayos_kernel::workloads::containers::{login, program::Program, registry};
 use rayos_kernel::workloads::guests::{access, linux::Loader};
 
 pub const HARNESSES: &[(&str, Harness)] = &[
@@ -14,6 +14,7 @@ pub const HARNESSES: &[(&str, Harness)] = &[
     }),
     ("bzimage", bzimage),
     ("instruction", instruction),
+    ("oci-challenge", |it| accepted(login::token_url(text(it)?))),
 ];
 
 fn bzimage(input: &[u8]) -> Option<()> {

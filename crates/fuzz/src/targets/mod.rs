@@ -3,10 +3,12 @@
 mod cluster;
 mod disk;
 mod firmware;
+mod guest;
 mod http;
 mod http2;
 mod image;
 mod net;
+mod node;
 mod quic;
 mod ssh;
 mod store;
@@ -32,10 +34,12 @@ targets! {
     cluster: 8 MiB, 1.0 s;
     disk: 2 MiB, 1.0 s;
     firmware: 1 MiB, 1.0 s;
+    guest: 16 MiB, 1.0 s;
     http: 4 MiB, 1.0 s;
     http2: 8 MiB, 1.0 s;
     image: 32 MiB, 1.0 s;
     net: 64 MiB, 2.0 s;
+    node: 128 MiB, 20.0 s;
     quic: 8 MiB, 1.0 s;
     ssh: 4 MiB, 2.0 s;
     store: 128 MiB, 20.0 s;

@@ -4,6 +4,7 @@ use crate::{Harness, accepted, messages, padded};
 use rayos_kernel::base::config::Config;
 use rayos_kernel::base::network_port::NetworkPort;
 use rayos_kernel::base::time::{Duration, Instant};
+use rayos_kernel::base::time_key::TimeKey;
 use rayos_kernel::drivers::handlers::DeviceHandlers;
 use rayos_kernel::net::checksum::{Sum, checksum};
 use rayos_kernel::net::fabric::{bpdu::Bpdu, names::Query};
@@ -28,10 +29,22 @@ pub const HARNESSES: &[(&str, Harness)] = &[
             "node",
         ))
     }),
-    ("ntp", |it| accepted(ntp::message::parse(it, 1))),
+    ("ntp", ntp_reply),
 ];
 
 const TCP: u8 = 6;
+
+fn ntp_reply(input: &[u8]) -> Option<()> {
+    let key = TimeKey {
+        id: 1,
+        bytes: [7; 16],
+    };
+    assert!(
+        ntp::message::parse_signed(input, 1, Some(&key)).is_err(),
+        "forged signature"
+    );
+    accepted(ntp::message::parse(input, 1))
+}
 
 fn dns_query(input: &[u8]) -> Option<()> {
     let local = Query::parse(input).map(|it| it.answer(Some([10, 0, 0, 1].into())));
@@ -123,7 +136,7 @@ fn transport(packet: &[u8]) -> Option<(u8, usize, [IpAddr; 2])> {
 
 /// Fills in what a fuzzer cannot guess: the IP length and the checksums where they are zero. TCP's acknowledgment
 /// number becomes relative to the node's initial sequence number.
-fn fix_up(packet: &mut [u8], initial_sequence: u32) -> Option<()> {
+pub fn fix_up(packet: &mut [u8], initial_sequence: u32) -> Option<()> {
     let fill = |bytes: &mut [u8], at: usize, value: u16| {
         if let Some(field @ [0, 0]) = bytes.get_mut(at..at + 2) {
             field.copy_from_slice(&value.to_be_bytes());

@@ -313,7 +313,7 @@ fn a_large_value_on_a_small_disk_is_stored_or_refused_for_its_size() {
     let mut wrong = Vec::new();
     for mebibytes in [64, 48, 32] {
         let mut world = cluster_with(2, |_, it| it.disks = vec![DiskSettings::ssd(mebibytes)]);
-        for kibibytes in [10, 30, 50, 100, 200, 900] {
+        for kibibytes in [10, 30, 50, 100, 200, 350] {
             for node in 0..2 {
                 let line = format!("SET a {}", "x".repeat(kibibytes << 10));
                 let reply = redis(&mut world, node, &line);

@@ -6,7 +6,7 @@ mod joining;
 mod limits;
 mod pause;
 mod raft;
-mod s3;
+pub mod s3;
 mod shards;
 mod store;
 mod system;

@@ -4,7 +4,7 @@ use crate::api::lab::{Lab, Stream};
 use rayos_kernel::base::digest::{Hex, sha256};
 
 /// An access key and its secret.
-struct Key(&'static str, String);
+pub struct Key(pub &'static str, pub String);
 
 fn boot() -> Lab {
     let lines =
@@ -25,23 +25,27 @@ fn hmac(key: Vec<u8>, text: &str) -> Vec<u8> {
     sha256(&[&pad(0x5c), &sha256(&[&pad(0x36), text.as_bytes()])]).into()
 }
 
-/// Sends the head of a signed PUT.
-fn put(lab: &mut Lab, Key(name, secret): &Key, length: &str) -> Stream {
+/// The head of a request for the object `notes/a`, dated at the boot of a simulated machine.
+pub fn signed_head(method: &str, Key(name, secret): &Key, length: &str) -> String {
     let day = "20250101";
     let (time, scope) = (format!("{day}T000000Z"), format!("{day}/a/s3/aws4_request"));
-    let canonical = format!("PUT\n/notes/a\n\nx-amz-date:{time}\n\nx-amz-date\nUNSIGNED-PAYLOAD");
+    let canonical =
+        format!("{method}\n/notes/a\n\nx-amz-date:{time}\n\nx-amz-date\nUNSIGNED-PAYLOAD");
     let digest = sha256(&[canonical.as_bytes()]);
     let key = scope.split('/').fold(format!("AWS4{secret}").into(), hmac);
     let signature = hmac(
         key,
         &format!("AWS4-HMAC-SHA256\n{time}\n{scope}\n{}", Hex(&digest)),
     );
-    let head = format!(
-        "PUT /notes/a HTTP/1.1\r\nx-amz-date: {time}\r\nContent-Length: {length}\r\n\
+    format!(
+        "{method} /notes/a HTTP/1.1\r\nx-amz-date: {time}\r\nContent-Length: {length}\r\n\
         Authorization: AWS4-HMAC-SHA256 Credential={name}/{scope},SignedHeaders=x-amz-date,Signature={}\r\n\r\n",
         Hex(&signature)
-    );
-    lab.request(0, 9000, &head)
+    )
+}
+
+fn put(lab: &mut Lab, key: &Key, length: &str) -> Stream {
+    lab.request(0, 9000, &signed_head("PUT", key, length))
 }
 
 #[test]

@@ -5,7 +5,7 @@
 //! Limits: those below. A stream takes at most half of the queue to its node.
 //! Invariant: what is read is a prefix of what was written. Users mark the end themselves.
 
-mod stream;
+pub mod stream;
 #[cfg(test)]
 mod tests;
 

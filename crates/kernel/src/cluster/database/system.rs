@@ -115,17 +115,18 @@ impl SystemQueue {
         }
     }
 
-    /// Takes a follower's write if it is a system entry.
-    pub fn maybe_accept(&mut self, labelled: &[u8]) -> bool {
-        let is_system = labelled.get(LABEL_BYTES..).is_some_and(entry::is_system);
+    /// Takes a follower's write if it is a system entry, or has to wait for the clock.
+    pub fn maybe_accept(&mut self, labelled: &[u8], is_clock_usable: bool) -> bool {
+        let is_taken =
+            !is_clock_usable || labelled.get(LABEL_BYTES..).is_some_and(entry::is_system);
         // The follower resends an entry that is dropped.
-        if is_system
+        if is_taken
             && self.forwarded.iter().map(Vec::len).sum::<usize>() + labelled.len()
                 <= DATABASE_FORWARDED_BYTES_MAX
         {
             self.forwarded.push(labelled.into());
         }
-        is_system
+        is_taken
     }
 
     /// Offers the entries to the log, or sends them to the leader. Call it before doing that with those of clients.

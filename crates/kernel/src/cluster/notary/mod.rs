@@ -7,7 +7,7 @@
 
 mod commands;
 mod document;
-mod founding;
+pub mod founding;
 mod heads;
 mod keys;
 mod membership;

@@ -84,11 +84,7 @@ pub(super) fn start(total_bytes: u64, settings: &MemorySettings) -> Result<(), M
     SHARE_BYTES.store(share, Relaxed);
     set_heap(share);
     crate::base::heap::register(free_bytes);
-    owner::with(|memory| {
-        memory
-            .frames
-            .keep_for_heap(share, LAST_RESERVE_BYTES + extent_bytes() as u64)
-    });
+    keep_frames();
     match settings.heap_debug {
         HeapDebug::Off => return Ok(()),
         HeapDebug::Check => check::start()?,
@@ -112,7 +108,16 @@ pub(super) fn share_bytes() -> u64 {
 }
 
 pub fn set_reserved_bytes(bytes: u64) {
-    RESERVED_BYTES.store(bytes, Relaxed);
+    // Whole mebibytes change rarely, so most calls take no lock.
+    if RESERVED_BYTES.swap(bytes, Relaxed) >> 20 != bytes >> 20 {
+        keep_frames();
+    }
+}
+
+/// Keeps containers and virtual machines from the frames that the heap may need.
+fn keep_frames() {
+    let margin = LAST_RESERVE_BYTES + RESERVED_BYTES.load(Relaxed) + extent_bytes() as u64;
+    owner::with(|memory| memory.frames.keep_for_heap(share_bytes(), margin));
 }
 
 /// Its free blocks and what it can still map, less what is reserved. Takes no lock.

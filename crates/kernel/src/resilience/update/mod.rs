@@ -4,8 +4,8 @@
 
 mod area;
 mod commands;
-mod package;
-mod state;
+pub mod package;
+pub mod state;
 
 use self::area::Area;
 use self::state::Trial;

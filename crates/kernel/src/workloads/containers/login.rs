@@ -61,7 +61,7 @@ pub async fn answer(
 }
 
 /// From parameters such as `realm="https://a.example/token",service="a",scope="repository:b:pull"`.
-fn token_url(parameters: &str) -> Option<Url> {
+pub fn token_url(parameters: &str) -> Option<Url> {
     let value = |name: &str| {
         Some(
             parameters

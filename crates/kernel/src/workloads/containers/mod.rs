@@ -21,7 +21,7 @@ mod images;
 mod interpreted;
 mod links;
 mod loader;
-mod login;
+pub mod login;
 mod logs;
 mod memory;
 mod meter;

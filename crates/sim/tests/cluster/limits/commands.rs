@@ -201,3 +201,23 @@ fn data_cannot_outgrow_its_quota() {
         assert!(used <= QUOTA + QUOTA / 8, "{lines:.30}: {used}");
     }
 }
+
+#[test]
+fn a_snapshot_of_one_large_value_takes_no_more_memory_than_its_size() {
+    let mut store = Store::new();
+    store.ask(
+        0,
+        &format!("RPUSH list {}\n", "a".repeat(100_000)).repeat(50),
+    );
+    store.heap.set_free_bytes(5_500_000);
+    store.state.begin_snapshot();
+    let pieces = std::iter::from_fn(|| store.state.next_snapshot_piece(1 << 16));
+    assert!(
+        store
+            .heap
+            .charge(|| pieces.collect::<Vec<_>>())
+            .concat()
+            .len()
+            > 5_000_000
+    );
+}

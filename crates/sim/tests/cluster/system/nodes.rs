@@ -1,27 +1,15 @@
 //! Whole nodes with hostile clients over TCP.
 
-use rayos_kernel::base::time::{Duration, Instant};
+use rayos_kernel::base::time::Duration;
 use rayos_sim::peer::Peer;
 use rayos_sim::segment::Segment;
 use rayos_sim::{DiskSettings, Host, Settings, World};
 use smoltcp::iface::SocketHandle;
 use smoltcp::socket::tcp::{Socket, SocketBuffer};
 
-struct Client(Peer);
-
-impl Host for Client {
-    fn poll(&mut self, now: Instant) {
-        self.0.poll(now);
-    }
-
-    fn next_event(&mut self) -> Option<Instant> {
-        self.0.next_event()
-    }
-}
-
 struct Lab {
     world: World,
-    client: Client,
+    client: Peer,
 }
 
 impl Lab {
@@ -40,7 +28,7 @@ impl Lab {
         world.run_for(Duration::from_secs(1));
         (0..nodes).for_each(|node| world.lay_out(node.into(), "disk0"));
         world.run_for(Duration::from_secs(3));
-        let mut client = Client(Peer::new(&lan, 99, &[([10, 77, 0, 99].into(), 24)], 1500));
+        let mut client = Peer::new(&lan, 99, &[([10, 77, 0, 99].into(), 24)], 1500);
         client.poll(world.now());
         Self { world, client }
     }
@@ -54,13 +42,14 @@ impl Lab {
 
     fn send(&mut self, (node, port): (u8, u16), text: &str) -> SocketHandle {
         let buffer = || SocketBuffer::new(vec![0; 256 << 10]);
-        let handle = self.client.0.connect(
+        let handle = self.client.connect(
             Socket::new(buffer(), buffer()),
             ([10, 77, 0, node], port).into(),
         );
-        self.wait(5);
+        let is_open = |_: &mut World, client: &mut Peer| client.socket(handle).may_send();
+        self.world
+            .run_with(&mut self.client, Duration::from_secs(5), is_open);
         self.client
-            .0
             .socket(handle)
             .send_slice(text.as_bytes())
             .unwrap();
@@ -71,7 +60,7 @@ impl Lab {
         let handle = self.send((1, port), text);
         self.wait(200);
         let read = |bytes: &mut [u8]| (bytes.len(), String::from_utf8_lossy(bytes).into_owned());
-        self.client.0.socket(handle).recv(read).unwrap()
+        self.client.socket(handle).recv(read).unwrap()
     }
 
     fn has_instance(&mut self) -> bool {
@@ -105,7 +94,7 @@ fn without_a_usable_password_the_store_is_closed() {
         "token=correct-horse store-password=correct-horse",
         "store=open store-password=short",
     ] {
-        let reply = Lab::new(1, settings).ask(6379, "");
+        let reply = Lab::new(1, settings).ask(6379, "PING\r\n");
         assert!(
             reply.starts_with("-DENIED") && reply.contains("store-password"),
             "{settings}: {reply}"
@@ -115,7 +104,7 @@ fn without_a_usable_password_the_store_is_closed() {
 
 #[test]
 fn no_client_command_reaches_the_mesh() {
-    let mut lab = Lab::new(1, "store=open");
+    let mut lab = Lab::new(3, "store=open");
     lab.world.answer_of(0, "mesh register web 10.77.0.7:80");
     for shards in [1, 2] {
         if shards > 1 {
@@ -175,7 +164,6 @@ fn a_flood_of_writes_does_not_delay_the_control_plane() {
     for node in 0..2 {
         for client in &clients {
             lab.client
-                .0
                 .socket(*client)
                 .send_slice(set.repeat(4).as_bytes())
                 .unwrap();

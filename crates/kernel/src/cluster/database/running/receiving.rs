@@ -50,7 +50,8 @@ impl Running {
                     self.clock.on_reply(now, node, sent, reading);
                     self.update_clock(facts);
                 }
-                Ok(Message::Write(entry)) if self.system.maybe_accept(entry) => {}
+                Ok(Message::Write(entry))
+                    if self.system.maybe_accept(entry, self.clock.is_usable(now)) => {}
                 // Whoever sent it sends it again when it does not come back as an entry.
                 Ok(Message::Write(_)) if !is_serving => {}
                 Ok(Message::Write(entry)) => {
