@@ -36,7 +36,7 @@ fn wasi(input: &[u8]) -> Option<()> {
     let mut outcome = None;
     for (index, mut bytes) in messages.filter_map(<[u8]>::split_first).take(64) {
         let import = &IMPORTS[usize::from(*index) % IMPORTS.len()];
-        let values = import.parameters.chars().map(|kind| {
+        let values = import.arguments.chars().map(|kind| {
             let width = bytes.len().min(if kind == 'I' { 8 } else { 4 });
             u64::from_le_bytes(padded(bytes.split_off(..width).unwrap_or_default()))
         });
