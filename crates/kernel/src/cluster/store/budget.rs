@@ -12,8 +12,8 @@ use super::refusal::Refusal;
 use super::{STORE_WORK_BASE, STORE_WORK_MAX, STORE_WORK_SLICE};
 use core::cell::Cell;
 
-/// The first entry version that was written under these limits. Older entries may have been acknowledged, so they get
-/// wider limits, which refuse only what endangers the node.
+/// The first entry version that was written under these limits. Older entries may have been acknowledged, so they are
+/// replayed without limits. One that crashes the node is left to the `CrashGuard`.
 pub const BOUNDED_VERSION: u8 = 5;
 
 /// Work for a byte of a request or a reply.
@@ -46,9 +46,12 @@ impl Budget {
 
     /// Allows four passes over all data, so that linear commands work on large values.
     pub fn for_entry(version: u8, data_bytes: u64) -> Self {
-        let limit = STORE_WORK_MAX.min(STORE_WORK_BASE + 4 * TREE_WORK * data_bytes as usize);
-        let factor = if version < BOUNDED_VERSION { 4 } else { 1 };
-        Self::new(factor * limit)
+        Self::new(match version {
+            BOUNDED_VERSION.. => {
+                STORE_WORK_MAX.min(STORE_WORK_BASE + 4 * TREE_WORK * data_bytes as usize)
+            }
+            _ => usize::MAX,
+        })
     }
 
     pub const fn spent(&self) -> usize {
@@ -97,9 +100,9 @@ pub fn stored_bytes(words: Arguments<'_>) -> u64 {
 }
 
 /// The size that the last write may take the data to. A backup of that size can still be restored.
-pub fn hard_quota(version: u8, quota: u64) -> u64 {
-    quota.saturating_add(match version {
-        BOUNDED_VERSION.. => quota / 8,
-        _ => quota.max(8 << 20),
-    })
+pub const fn hard_quota(version: u8, quota: u64) -> u64 {
+    match version {
+        BOUNDED_VERSION.. => quota.saturating_add(quota / 8),
+        _ => u64::MAX,
+    }
 }

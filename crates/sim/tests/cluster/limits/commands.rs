@@ -110,16 +110,12 @@ fn a_pipeline_of_expensive_commands_is_cut_and_completes() {
 }
 
 #[test]
-fn an_old_log_is_replayed_in_full_except_for_a_poisonous_entry() {
+fn an_old_log_is_replayed_in_full() {
     let mut store = Store::new();
-    store.ask(
-        0,
-        &format!(
-            "SADD s {}\nSADD k {}",
-            numbered("# ", 10_000),
-            "a".repeat(900_000)
-        ),
-    );
+    store.ask(0, &format!("SADD k {}", "a".repeat(900_000)));
+    let union = format!("SUNIONSTORE d{}", " k".repeat(1000));
+    let duplicates = format!("SADD e{}", " x".repeat(QUOTA / 40));
+    assert!(store.ask(0, &union).starts_with(TOO_MUCH_WORK));
     let mut replay = |lines: &str| {
         let mut draft = Draft::new(Protocol::Resp2, 0);
         for line in lines.lines() {
@@ -142,11 +138,8 @@ fn an_old_log_is_replayed_in_full_except_for_a_poisonous_entry() {
         (executed.commands, executed.refused)
     };
     assert_eq!(replay(&"SUNIONSTORE copy k\n".repeat(100)), (100, 0));
-    assert_eq!(
-        replay(&format!("SUNIONSTORE d{}", " s".repeat(60_000))),
-        (1, 1)
-    );
-    assert_eq!(store.ask(0, "EXISTS d"), ":0\r\n");
+    assert_eq!([replay(&union), replay(&duplicates)], [(1, 0); 2]);
+    assert_eq!(store.ask(0, "EXISTS d e"), ":2\r\n");
 }
 
 #[test]
