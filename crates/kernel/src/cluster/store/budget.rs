@@ -1,6 +1,6 @@
 //! Limits on the work and the memory growth of one log entry.
 //!
-//! Work is counted, not timed, so all replicas refuse the same commands. A unit is roughly a nanosecond.
+//! Work is counted, not timed, so all replicas refuse the same commands.
 //!
 //! The dispatcher charges every command for its arguments, its reply and the data that it adds. A handler that does
 //! more than that calls `Budget::charge` before it changes anything.
@@ -99,7 +99,7 @@ pub fn stored_bytes(words: Arguments<'_>) -> u64 {
     (words.size() + ARGUMENT_BYTES * words.len()) as u64
 }
 
-/// The size that the last write may take the data to. A backup of that size can still be restored.
+/// The size that the last write may take the data to.
 pub const fn hard_quota(version: u8, quota: u64) -> u64 {
     match version {
         BOUNDED_VERSION.. => quota.saturating_add(quota / 8),

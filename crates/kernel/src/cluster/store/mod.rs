@@ -45,10 +45,10 @@ limits! {
     STORE_GATHERED_BYTES_MAX = 2 * STORE_STRING_BYTES_MAX;
     /// Channels and patterns of one subscriber.
     STORE_SUBSCRIPTIONS_MAX = 4096;
-    /// Units of work of a command or transaction in an empty store: about a quarter of a second.
+    /// Units of work of a command or transaction in an empty store.
     STORE_WORK_BASE = 1 << 28;
-    /// The same in the largest store, well below the watchdog's timeout.
-    STORE_WORK_MAX = 1 << 31;
+    /// The same in the largest store, which took up to 9 s under emulation; the watchdog allows 20 s.
+    STORE_WORK_MAX = 1 << 29;
     /// Units of work after which the store yields to other clients and to the rest of the kernel.
     STORE_WORK_SLICE = 1 << 25;
     /// Expired keys that are deleted with each entry, so that no entry takes long.
