@@ -4,7 +4,7 @@ use rayos_kernel::base::time::Duration;
 use rayos_kernel::base::wall_clock::TimeSource;
 use rayos_kernel::base::wall_time::WallTime;
 use rayos_kernel::cluster::database::{Database, Trouble, request};
-use rayos_kernel::subsystem::question;
+use rayos_kernel::subsystem::{Answer, question};
 use rayos_sim::segment::Segment;
 use rayos_sim::{DiskSettings, InjectedPanic, Settings, World};
 use std::panic::resume_unwind;
@@ -72,8 +72,7 @@ fn database(world: &mut World, node: usize) -> &mut Database {
     world.kernel(node).around().get_mut()
 }
 
-/// `None` if the node has crashed meanwhile.
-fn try_redis(world: &mut World, node: usize, line: &str) -> Option<String> {
+fn send(world: &mut World, node: usize, line: &str) -> Answer<Vec<u8>> {
     let words: Vec<_> = line.split(' ').map(str::as_bytes).collect();
     let (reply, answer) = question();
     assert!(
@@ -82,6 +81,12 @@ fn try_redis(world: &mut World, node: usize, line: &str) -> Option<String> {
             .is_ok()
     );
     world.wake(node);
+    answer
+}
+
+/// `None` if the node has crashed meanwhile.
+fn try_redis(world: &mut World, node: usize, line: &str) -> Option<String> {
+    let answer = send(world, node, line);
     world.run_until(Duration::from_secs(10), |_| answer.has_come());
     let reply = answer.take()?.ok()?;
     Some(String::from_utf8_lossy(&reply).trim_end().to_string())
@@ -260,6 +265,40 @@ fn an_entry_of_a_shard_can_be_skipped() {
         poison(&mut world, key);
         skip(&mut world, 3);
         assert_eq!(redis(&mut world, 0, &format!("INCR {key}")), ":1");
+    }
+}
+
+#[test]
+fn a_stopped_replica_of_a_shard_is_not_made_its_leader_again() {
+    for fragile in 0..3 {
+        let mut world = cluster_with(3, |node, settings| {
+            settings.failpoint = (node == fragile).then_some(crash_on_poison);
+        });
+        world.answer_of(0, "shard split 0");
+        wait(&mut world, 5);
+        let healthy = (fragile + 1) % 3;
+        try_redis(&mut world, healthy, "SET a poison");
+        wait(&mut world, 15);
+        assert_eq!(world.panics(fragile), 2);
+        assert_eq!(redis(&mut world, healthy, "SET a 1"), "+OK");
+    }
+}
+
+#[test]
+fn expensive_reads_of_one_shard_do_not_delay_the_others() {
+    let mut world = cluster(1);
+    world.answer_of(0, "shard split 0");
+    wait(&mut world, 5);
+    for (busy, other) in [("a", "b"), ("b", "a")] {
+        let add = format!("SADD {busy} {}", "x".repeat(50_000));
+        assert_eq!(redis(&mut world, 0, &add), ":1");
+        let read = format!("SINTERCARD 200{}", format!(" {busy}").repeat(200));
+        let reads: Vec<_> = (0..20).map(|_| send(&mut world, 0, &read)).collect();
+        redis(&mut world, 0, &format!("EXISTS {other}"));
+        let answered = || reads.iter().filter(|it| it.has_come()).count();
+        assert!(answered() < 10, "{}", answered());
+        wait(&mut world, 1);
+        assert_eq!(answered(), 20);
     }
 }
 

@@ -43,6 +43,8 @@ pub struct NodeReport {
     /// Replicas that its log and its memory can hold.
     pub replicas_max: usize,
     pub led: Vec<ShardReport>,
+    /// Shards whose replica has stopped applying entries, and so must not lead.
+    pub stopped: Vec<ShardId>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

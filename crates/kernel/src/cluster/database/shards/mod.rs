@@ -150,6 +150,8 @@ pub struct Shards {
     tend_at: Instant,
     /// The next step applies entries from this shard on, so that a busy shard cannot starve later ones.
     apply_from: ShardId,
+    /// The same for reads.
+    read_from: ShardId,
     reported: Instant,
     prng: Prng,
 }
@@ -173,6 +175,7 @@ impl Shards {
             unfinished: BTreeMap::new(),
             tend_at: Instant::ZERO,
             apply_from: FIRST,
+            read_from: FIRST,
             reported: Instant::ZERO,
             prng,
         }
@@ -404,6 +407,10 @@ impl Shards {
         slice_end: usize,
     ) {
         let mut used: u64 = self.groups.values().map(|it| it.bytes).sum();
+        let read_from = self.read_from;
+        if clients.work < slice_end {
+            self.read_from = FIRST;
+        }
         for (shard, group) in &mut self.groups {
             let replica = group.replica.as_deref_mut().unwrap_or(first);
             if group.service.is_idle() && replica.answers.is_empty() {
@@ -417,14 +424,18 @@ impl Shards {
                 seed: self.prng.next_u64(),
                 quota,
             };
+            let may_read = *shard >= read_from && clients.work < slice_end;
             group.service.step(
                 moment.now,
                 (*shard, replica),
                 &mut stamp,
                 &mut self.post,
                 clients,
-                slice_end,
+                if may_read { slice_end } else { 0 },
             );
+            if may_read && clients.work >= slice_end {
+                self.read_from = shard.wrapping_add(1);
+            }
         }
     }
 

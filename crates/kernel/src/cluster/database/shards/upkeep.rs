@@ -171,7 +171,7 @@ impl Shards {
         let millis = now
             .since(core::mem::replace(&mut self.reported, now))
             .as_millis();
-        let mut led = Vec::new();
+        let (mut led, mut stopped) = (Vec::new(), Vec::new());
         for (&shard, group) in &mut self.groups {
             let replica = group.replica.as_deref().unwrap_or(first);
             let raft = &replica.raft;
@@ -180,6 +180,7 @@ impl Shards {
             let new = group.counted.map_or(0, |before| count - before);
             group.rate = (group.rate + new) * 1000 / (1000 + millis);
             group.counted = replica.is_leader().then_some(count);
+            stopped.extend(replica.trouble.map(|_| shard));
             if replica.is_leader() {
                 let is_settled = raft.has_settled_members() && raft.members().has(raft.me());
                 let voters = raft.members().voters().filter(|_| is_settled);
@@ -204,6 +205,7 @@ impl Shards {
             // They may take three times the first shard's log. A split store restores no backup, and so has the room.
             replicas_max: 3 * self.setup.settings.log_bytes_max / LOG_BYTES_MIN,
             led,
+            stopped,
         };
         // A node that was removed may still lead shards, and has to learn that its directory is old.
         let is_told = |node: &u8| {
@@ -325,7 +327,7 @@ impl Hub {
         } else if is_ready
             && self
                 .report(placement.leader)
-                .is_some_and(|it| it.version == directory.version)
+                .is_some_and(|it| it.version == directory.version && !it.stopped.contains(&shard))
         {
             let _ = raft.hand_over(self.now, Some(NodeId(placement.leader)));
         }
