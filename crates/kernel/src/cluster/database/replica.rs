@@ -137,10 +137,12 @@ impl Replica {
         }
     }
 
-    /// Records only the label of an entry, so that retransmitted copies are not executed either.
+    /// Skips an entry and records its label, so that retransmitted copies are not executed either.
     fn discard(&mut self, data: &[u8]) -> Result<Step, Trouble> {
-        let (label, _) = Label::split(data).map_err(Trouble::Label)?;
-        self.origins.enter(&label);
+        let (label, entry) = Label::split(data).map_err(Trouble::Label)?;
+        if self.origins.enter(&label) {
+            self.state.skip(entry);
+        }
         Ok(Step::Nothing)
     }
 
@@ -325,6 +327,8 @@ mod tests {
     use super::*;
     use crate::base::time::Duration;
     use crate::cluster::raft::{NodeId, Recovery, Settings, Start};
+    use crate::cluster::store::resp::Protocol;
+    use crate::cluster::store::sharding::{Blob, Operation, TransactionId, Work};
     use crate::storage::log::LogModel;
 
     /// A lone node whose log has this entry.
@@ -349,6 +353,50 @@ mod tests {
         }
         static CRASH_GUARD: CrashGuard = CrashGuard::new(None);
         Replica::new(raft, &CRASH_GUARD)
+    }
+
+    #[test]
+    fn skipping_the_commit_of_a_transaction_releases_its_locks() {
+        let mut replica = with_entry(&[9]);
+        let mut delete = entry::Draft::new(Protocol::Resp2, 0);
+        delete.push_words(&[b"DEL", b"k"]);
+        let is_locked =
+            |state: &State| !state.admits(&entry::Entry::parse(delete.bytes()).unwrap());
+        let id = TransactionId {
+            node: 1,
+            boot: 1,
+            number: 1,
+        };
+        let work = Work {
+            entry: Blob(delete.bytes().into()),
+            ..Work::default()
+        };
+        let prepare = Operation::Prepare {
+            id,
+            primary: 1,
+            work,
+            wants_items: false,
+        };
+        replica
+            .state
+            .operate(&prepare.to_entry(), &mut Clients::default(), false)
+            .unwrap();
+        assert!(is_locked(&replica.state));
+
+        let label = Label {
+            origin: replica.raft.me(),
+            number: 1,
+            floor: 0,
+        };
+        let finish = Operation::Finish {
+            id,
+            is_committed: true,
+        };
+        let mut data = Vec::new();
+        label.emit(&mut data);
+        data.extend(finish.to_entry());
+        assert!(replica.discard(&data).is_ok());
+        assert!(!is_locked(&replica.state));
     }
 
     #[test]

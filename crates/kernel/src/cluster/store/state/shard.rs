@@ -120,6 +120,16 @@ impl State {
         Ok(Answer::Executed(Blob(replies)))
     }
 
+    /// Discards an entry. If it would have finished a transaction, the prepared work is discarded too: otherwise its
+    /// keys would stay locked, and recovery would propose it again.
+    pub fn skip(&mut self, entry: &[u8]) {
+        if entry::is_operation(entry)
+            && let Ok(Operation::Finish { id, .. }) = Operation::parse(entry)
+        {
+            self.shard().transactions.unlock(id);
+        }
+    }
+
     fn change(
         &mut self,
         operation: Operation,
