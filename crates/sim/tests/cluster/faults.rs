@@ -3,7 +3,7 @@
 use rayos_kernel::base::time::Duration;
 use rayos_kernel::base::wall_clock::TimeSource;
 use rayos_kernel::base::wall_time::WallTime;
-use rayos_kernel::cluster::database::{Database, Trouble, request};
+use rayos_kernel::cluster::database::{ApplyError, Database, request};
 use rayos_kernel::subsystem::{Answer, question};
 use rayos_sim::segment::Segment;
 use rayos_sim::{DiskSettings, InjectedPanic, Settings, World};
@@ -224,7 +224,7 @@ fn poison(world: &mut World, key: &str) {
 /// Skips the entry at which node 0 has stopped, on the one node that takes the command.
 fn skip(world: &mut World, nodes: usize) {
     let stopped = database(world, 0).stopped_replicas().next();
-    let Some((shard, Trouble::EntryCrashed(index))) = stopped else {
+    let Some((shard, ApplyError::EntryCrashed(index))) = stopped else {
         panic!("{stopped:?}");
     };
     let line = format!("raft skip {index} {shard}");

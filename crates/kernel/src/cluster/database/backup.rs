@@ -107,8 +107,8 @@ impl Database {
     fn begin_backup(&mut self, bell: Reply<()>) -> Result<(), Failure> {
         self.check_unsplit()?;
         let replica = &mut self.running_mut()?.replica;
-        if let Some(trouble) = &replica.trouble {
-            return Err(Failure::new(format_args!("{trouble}")));
+        if let Some(error) = &replica.error {
+            return Err(Failure::new(format_args!("{error}")));
         }
         let other = replica.backup.as_ref();
         if other.is_some_and(|other| !other.bell.is_abandoned()) {

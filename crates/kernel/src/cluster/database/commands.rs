@@ -120,8 +120,8 @@ fn status(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Fail
         .value("committed", view.commit)
         .value("executed", view.applied)
         .value("log_bytes", view.bytes);
-    if let Some(trouble) = &replica.trouble {
-        fields.value("problem", Value::Format(format_args!("{trouble}")));
+    if let Some(error) = &replica.error {
+        fields.value("problem", Value::Format(format_args!("{error}")));
     }
     let mut fields = report.fields("snapshot");
     if let Some(snapshot) = view.snapshot {

@@ -36,7 +36,7 @@ mod writes;
 pub use super::store::state::system::{Condition, SystemError, SystemResult, Update};
 pub use kv::request;
 pub use message::Label;
-pub use replica::{Replica, Trouble};
+pub use replica::{ApplyError, Replica};
 pub use system::update;
 pub use turn::ENTRY;
 
@@ -96,7 +96,7 @@ pub struct Database {
     address_due: Instant,
     is_leaving: bool,
     /// The stopped replicas that the log has reported.
-    logged_stops: Vec<(ShardId, Trouble)>,
+    logged_stops: Vec<(ShardId, ApplyError)>,
     pause_cursor: PauseCursor,
     prng: Prng,
 }
@@ -148,13 +148,13 @@ impl Database {
     }
 
     /// The replicas on this node that apply no more entries, and why.
-    pub fn stopped_replicas(&self) -> impl Iterator<Item = (ShardId, Trouble)> {
+    pub fn stopped_replicas(&self) -> impl Iterator<Item = (ShardId, ApplyError)> {
         let running = match &self.stage {
             Stage::Running(running) => Some(running),
             _ => None,
         };
         let replicas = running.into_iter().flat_map(|it| it.replicas());
-        replicas.filter_map(|(shard, replica)| Some((shard, replica.trouble?)))
+        replicas.filter_map(|(shard, replica)| Some((shard, replica.error?)))
     }
 
     /// For what needs all data on this node.

@@ -39,8 +39,8 @@ pub struct Replica {
     draft: Option<SnapshotDraft>,
     /// A snapshot that goes into a file, too.
     pub backup: Option<Backup>,
-    /// Why it goes on with nothing that was agreed on.
-    pub trouble: Option<Trouble>,
+    /// Why the replica has stopped applying committed entries.
+    pub error: Option<ApplyError>,
     crash_guard: &'static CrashGuard,
     /// The targets of skip entries that are committed but not yet applied, and how far the log was searched for them.
     skips: BTreeSet<Index>,
@@ -50,7 +50,7 @@ pub struct Replica {
 
 /// An entry of the log that this node cannot execute: it would differ from the others.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Trouble {
+pub enum ApplyError {
     Label(Unreadable),
     Entry(BadEntry),
     Snapshot(RestoreError),
@@ -75,7 +75,7 @@ impl Replica {
             draft: None,
             answers: Vec::new(),
             backup: None,
-            trouble: None,
+            error: None,
             crash_guard,
             skips: BTreeSet::new(),
             scanned: 0,
@@ -94,28 +94,31 @@ impl Replica {
         replies: impl FnOnce(&Label) -> Option<&'a mut Vec<u8>>,
     ) -> Option<Step> {
         self.scan_for_skips();
-        if self.trouble.is_some() {
+        if self.error.is_some() {
             return None;
         }
         let committed = self.raft.next_committed()?;
         let (guard, index) = (self.crash_guard, self.raft.applied());
-        // The identity tells shards and disks apart.
+        // Indexes repeat in other shards and after a disk is replaced; the member identity does not.
         let id = self.raft.me().identity.reverse_bits() ^ index;
         let step = match committed {
             Committed::Entry(_, Content::Data(data)) => match skip_target(&data) {
                 Some(target) if self.skips.remove(&target) => Ok(Step::Nothing),
-                Some(target) => Err(Trouble::Diverged(target)),
+                Some(target) => Err(ApplyError::Diverged(target)),
                 None if self.skips.contains(&index) => self.discard(&data),
                 None => guard
                     .run(id, &data, || self.execute(&data, clients, replies))
-                    .unwrap_or_else(|| self.discard(&data).and(Err(Trouble::EntryCrashed(index)))),
+                    .unwrap_or_else(|| {
+                        self.discard(&data)
+                            .and(Err(ApplyError::EntryCrashed(index)))
+                    }),
             },
             Committed::Entry(..) => Ok(Step::Nothing),
             Committed::Snapshot(snapshot) => guard
                 .run(!id, &[], || self.restore(&snapshot))
-                .unwrap_or(Err(Trouble::SnapshotCrashed(index))),
+                .unwrap_or(Err(ApplyError::SnapshotCrashed(index))),
         };
-        step.map_err(|trouble| self.trouble = Some(trouble)).ok()
+        step.map_err(|error| self.error = Some(error)).ok()
     }
 
     /// Looks ahead for skip entries, and resumes if one names the entry at which this replica has stopped.
@@ -128,8 +131,8 @@ impl Replica {
                 && let Some(target) = skip_target(data)
             {
                 let resumed = self
-                    .trouble
-                    .take_if(|it| *it == Trouble::EntryCrashed(target));
+                    .error
+                    .take_if(|it| *it == ApplyError::EntryCrashed(target));
                 if resumed.is_some() || target > applied {
                     self.skips.insert(target);
                 }
@@ -138,8 +141,8 @@ impl Replica {
     }
 
     /// Skips an entry and records its label, so that retransmitted copies are not executed either.
-    fn discard(&mut self, data: &[u8]) -> Result<Step, Trouble> {
-        let (label, entry) = Label::split(data).map_err(Trouble::Label)?;
+    fn discard(&mut self, data: &[u8]) -> Result<Step, ApplyError> {
+        let (label, entry) = Label::split(data).map_err(ApplyError::Label)?;
         if self.origins.enter(&label) {
             self.state.skip(entry);
         }
@@ -149,7 +152,7 @@ impl Replica {
     /// Proposes that all replicas skip the entry at which this one has stopped.
     pub fn propose_skip(&mut self, index: Index) -> Result<(), Failure> {
         self.scan_for_skips();
-        if self.trouble != Some(Trouble::EntryCrashed(index)) {
+        if self.error != Some(ApplyError::EntryCrashed(index)) {
             return Err("this node has not stopped at that entry; see status".into());
         }
         // An uncommitted entry might be the same proposal.
@@ -164,7 +167,7 @@ impl Replica {
 
     /// A stopped leader serves nobody. Leadership goes round the voters in order, so it reaches any healthy one.
     pub fn step_down_if_stopped(&mut self, now: Instant) {
-        if self.trouble.is_none() || now < self.step_down_at || !self.is_leader() {
+        if self.error.is_none() || now < self.step_down_at || !self.is_leader() {
             return;
         }
         let raft = &mut self.raft;
@@ -183,8 +186,8 @@ impl Replica {
         data: &[u8],
         clients: &mut Clients,
         replies: impl FnOnce(&Label) -> Option<&'a mut Vec<u8>>,
-    ) -> Result<Step, Trouble> {
-        let (label, entry) = Label::split(data).map_err(Trouble::Label)?;
+    ) -> Result<Step, ApplyError> {
+        let (label, entry) = Label::split(data).map_err(ApplyError::Label)?;
         let is_new = self.origins.enter(&label);
         if entry::is_operation(entry) {
             let is_leader = self.is_leader();
@@ -192,7 +195,7 @@ impl Replica {
                 true => self
                     .state
                     .operate(entry, clients, is_leader)
-                    .map_err(Trouble::Entry)?,
+                    .map_err(ApplyError::Entry)?,
                 false => Answer::Repeated,
             };
             self.answers.extend(is_leader.then_some((label, answer)));
@@ -202,21 +205,21 @@ impl Replica {
             return Ok(Step::Nothing);
         }
         let executed = self.state.apply(entry, clients, replies(&label));
-        let executed = executed.map_err(Trouble::Entry)?;
+        let executed = executed.map_err(ApplyError::Entry)?;
         Ok(Step::Executed(executed))
     }
 
-    fn restore(&mut self, snapshot: &Arc<Snapshot>) -> Result<Step, Trouble> {
+    fn restore(&mut self, snapshot: &Arc<Snapshot>) -> Result<Step, ApplyError> {
         let mut reader = SnapshotReader::new(snapshot.clone());
         let origins = take_origins(&mut reader);
-        let origins = origins.ok_or(Trouble::Snapshot(RestoreError::Incomplete))?;
-        self.origins = Origins::parse(&origins).map_err(Trouble::Label)?;
+        let origins = origins.ok_or(ApplyError::Snapshot(RestoreError::Incomplete))?;
+        self.origins = Origins::parse(&origins).map_err(ApplyError::Label)?;
         let mut restore = Restore::default();
         while let data @ [_, ..] = reader.next() {
-            restore.push(data).map_err(Trouble::Snapshot)?;
+            restore.push(data).map_err(ApplyError::Snapshot)?;
             reader.advance(data.len());
         }
-        self.state = restore.finish().map_err(Trouble::Snapshot)?;
+        self.state = restore.finish().map_err(ApplyError::Snapshot)?;
         self.draft = None;
         self.skips.clear();
         self.scanned = snapshot.at.index;
@@ -234,8 +237,8 @@ impl Replica {
 
     fn begin_snapshot(&mut self, now: Instant) {
         let latest = self.raft.view().snapshot.map_or(0, |it| it.at.index);
-        // A snapshot would hide for ever what this node could not execute, or that it has skipped an entry.
-        let is_incomplete = self.trouble.is_some() || !self.skips.is_empty();
+        // A snapshot must not cover an entry that failed, or a skipped one whose skip entry is not applied yet.
+        let is_incomplete = self.error.is_some() || !self.skips.is_empty();
         if is_incomplete || self.raft.applied() == latest || self.raft.is_saving() {
             return;
         }
@@ -275,7 +278,7 @@ impl Replica {
     pub fn next_deadline(&self, now: Instant) -> Option<Instant> {
         let is_alone = self.is_leader() && self.raft.peers().next().is_none();
         let is_wanted = self.backup.as_ref().is_some_and(Backup::is_waiting);
-        let has_backlog = self.trouble.is_none() && self.raft.has_unapplied();
+        let has_backlog = self.error.is_none() && self.raft.has_unapplied();
         match self.is_writing() || is_wanted || has_backlog {
             true => Some(now),
             // Nobody waits for a sign of life.
@@ -300,7 +303,7 @@ pub fn take_origins(reader: &mut SnapshotReader) -> Option<Vec<u8>> {
     reader.take(length)
 }
 
-impl fmt::Display for Trouble {
+impl fmt::Display for ApplyError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Label(error) => write!(f, "an entry cannot be read: {error}"),
@@ -403,8 +406,8 @@ mod tests {
     fn an_entry_of_a_newer_version_ends_up_in_no_snapshot() {
         let mut replica = with_entry(&[9]);
         while replica.apply(&mut Clients::default(), |_| None).is_some() {}
-        let newer = Trouble::Label(Unreadable::Newer(9));
-        assert_eq!(replica.trouble, Some(newer));
+        let newer = ApplyError::Label(Unreadable::Newer(9));
+        assert_eq!(replica.error, Some(newer));
         replica.begin_snapshot(Instant::ZERO);
         assert!(!replica.is_writing());
     }

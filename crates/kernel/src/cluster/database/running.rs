@@ -215,7 +215,7 @@ impl Running {
 
     /// Can requests be executed? Otherwise they wait.
     fn is_serving(&self, now: Instant) -> bool {
-        self.replica.trouble.is_none() && self.clock.is_usable(now)
+        self.replica.error.is_none() && self.clock.is_usable(now)
     }
 
     fn update_clock(&mut self, facts: &mut Facts) {
@@ -349,7 +349,7 @@ impl Running {
             let help = "Number of the leading node; 0 if there is none.";
             hand_out(&[], visit, &[("raft_leader", help, Level(leader))]);
         }
-        let stopped = self.replicas().filter(|(_, it)| it.trouble.is_some());
+        let stopped = self.replicas().filter(|(_, it)| it.error.is_some());
         let (help, stopped) = (
             "Replicas on this node that apply no more entries.",
             Level(stopped.count() as u64),
@@ -552,7 +552,7 @@ impl Running {
 
     /// Tells those who have waited too long.
     fn give_up(&mut self, now: Instant, server: &mut Server, spans: &mut Spans) {
-        let stopped = self.replica.trouble.map(|_| Failure::Stopped);
+        let stopped = self.replica.error.map(|_| Failure::Stopped);
         for client in self.reads.give_up(now) {
             let failure = stopped.unwrap_or(Failure::NoLeader);
             server.fail(now, client, spans, failure);

@@ -171,8 +171,8 @@ impl Database {
 
     fn log_stops(&mut self, around: &Around) {
         let stops: Vec<_> = self.stopped_replicas().collect();
-        for (shard, trouble) in stops.iter().filter(|it| !self.logged_stops.contains(it)) {
-            let text = format_args!("shard {shard} has stopped: {trouble}");
+        for (shard, error) in stops.iter().filter(|it| !self.logged_stops.contains(it)) {
+            let text = format_args!("shard {shard} has stopped: {error}");
             around.note(Level::Error, "store", text);
         }
         self.logged_stops = stops;

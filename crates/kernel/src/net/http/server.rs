@@ -2,7 +2,7 @@
 //!
 //! Limits: `HTTP_CONNECTIONS_MAX` places. A connection has one only from the first byte of
 //! a request to the last byte of its answer. When all are taken, one of the client with
-//! most places makes room for a newcomer, or one that is slow or incomplete; else the newcomer is
+//! most places makes room for a new client, or one that is slow or incomplete; else the new client is
 //! told to come back. A busy server looks at stalled clients only once a round, so that they
 //! do not slow the others down.
 
@@ -213,12 +213,12 @@ impl Server {
         true
     }
 
-    /// Who gives way to a newcomer: the stalest connection of the greediest client, or else
+    /// Who gives way to a new client: the stalest connection of the greediest client, or else
     /// the stalest that is slow or incomplete. The few that have a job have passed the service's
-    /// access check, which the newcomer has not, so they stay.
-    fn in_the_way(&self, now: Instant, newcomer: Client) -> Option<usize> {
+    /// access check, which the new client has not, so they stay.
+    fn in_the_way(&self, now: Instant, incoming: Client) -> Option<usize> {
         let clients = self.connections.iter().filter(|it| !it.is_answered());
-        let greedy = greediest(clients.map(|it| it.client()), newcomer);
+        let greedy = greediest(clients.map(|it| it.client()), incoming);
         self.stalest(|connection| match greedy {
             _ if connection.is_answered() => false,
             Some(greedy) => connection.client() == greedy,
@@ -256,9 +256,9 @@ impl Server {
         service: &mut dyn Service,
         spans: &mut Spans,
     ) {
-        let newcomer = self.connections[waiting].client();
+        let incoming = self.connections[waiting].client();
         let answered = self.connections.iter().filter(|it| it.is_answered());
-        let greedy = greediest(answered.map(|it| it.client()), newcomer);
+        let greedy = greediest(answered.map(|it| it.client()), incoming);
         let slow = || {
             self.stalest(|connection| {
                 let is_greedy = Some(connection.client()) == greedy;

@@ -178,8 +178,8 @@ fn add_missing(around: &Around, report: &mut Report) {
     storage.volumes.visit_problems(&mut |what, reason| {
         table.row(&[what.into(), reason.into()]);
     });
-    for (shard, trouble) in around.get::<Database>().stopped_replicas() {
-        let reason = format_args!("shard {shard} has stopped: {trouble}");
+    for (shard, error) in around.get::<Database>().stopped_replicas() {
+        let reason = format_args!("shard {shard} has stopped: {error}");
         table.row(&["replicated data".into(), reason.into()]);
     }
     if let Some(problem) = around.get::<Notary>().problem() {

@@ -13,7 +13,7 @@ use alloc::{format, vec};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-const WISHES: &str = "schedule:wishes";
+const DESIRED_STATE: &str = "schedule:wishes";
 const PLANS: &str = "schedule:plans";
 const REPORTS: &str = "schedule:reports";
 /// The first byte of every value. Change it with the types in `state.rs`.
@@ -41,11 +41,11 @@ impl Wish {
     }
 
     pub fn set(&self) -> Update {
-        Update::new(WISHES).put(&self.field(), encode(self))
+        Update::new(DESIRED_STATE).put(&self.field(), encode(self))
     }
 
     pub fn delete(&self) -> Update {
-        Update::new(WISHES).delete(&self.field())
+        Update::new(DESIRED_STATE).delete(&self.field())
     }
 
     fn add_to(self, wishes: &mut Wishes) {
@@ -99,7 +99,8 @@ impl Reader {
         state: &mut State,
         leases: &mut Leases,
     ) -> Option<bool> {
-        let hashes = [WISHES, PLANS, REPORTS].map(|name| database.table(name).unwrap_or_default());
+        let hashes =
+            [DESIRED_STATE, PLANS, REPORTS].map(|name| database.table(name).unwrap_or_default());
         let [wishes, plans, reports] = [0, 1, 2].map(|index| {
             let (version, hash) = hashes[index];
             (version != self.versions[index]).then(|| hash.into_iter().flat_map(|it| it.iter()))

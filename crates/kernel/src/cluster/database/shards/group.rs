@@ -116,7 +116,7 @@ impl Service {
         for (label, answer) in core::mem::take(&mut replica.answers) {
             post.answer(now, (shard, label), &answer, false);
         }
-        if !replica.is_leader() || replica.trouble.is_some() {
+        if !replica.is_leader() || replica.error.is_some() {
             // The callers turn to the next leader.
             (self.writes, self.reads, self.bytes) = Default::default();
         }

@@ -197,7 +197,7 @@ impl Shards {
     }
 
     pub fn problem(&self) -> Option<&'static str> {
-        if !self.unreadable.is_empty() || self.replicas().any(|it| it.1.trouble.is_some()) {
+        if !self.unreadable.is_empty() || self.replicas().any(|it| it.1.error.is_some()) {
             return Some("this node cannot read its replica of a shard; see shard move");
         }
         let hub = self.view();

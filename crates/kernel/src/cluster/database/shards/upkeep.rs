@@ -180,7 +180,7 @@ impl Shards {
             let new = group.counted.map_or(0, |before| count - before);
             group.rate = (group.rate + new) * 1000 / (1000 + millis);
             group.counted = replica.is_leader().then_some(count);
-            stopped.extend(replica.trouble.map(|_| shard));
+            stopped.extend(replica.error.map(|_| shard));
             if replica.is_leader() {
                 let is_settled = raft.has_settled_members() && raft.members().has(raft.me());
                 let voters = raft.members().voters().filter(|_| is_settled);

@@ -21,7 +21,7 @@ use core::mem::{replace, take};
 const HEAD_BYTES_MAX: usize = 8 * 1024;
 const DOCUMENT_BYTES_MAX: u64 = 256 * 1024;
 /// For a client that has not shown a signature.
-const SHORT_PATIENCE: Duration = Duration::from_secs(3);
+const SHORT_TIMEOUT: Duration = Duration::from_secs(3);
 const TIMEOUT: S3Error = S3Error(400, "RequestTimeout", "the client is too slow, or has left");
 const SLOW_DOWN: S3Error = S3Error(503, "SlowDown", "this access key has too many requests");
 
@@ -76,7 +76,7 @@ impl Exchange {
             }
         }
         // Closing with unread input would reset the connection before the client has read the error.
-        let (mut left, deadline) = (self.unread, self.node.now() + SHORT_PATIENCE);
+        let (mut left, deadline) = (self.unread, self.node.now() + SHORT_TIMEOUT);
         let drain = || {
             let mut socket = self.socket.borrow_mut();
             if left > 0 {
@@ -102,7 +102,7 @@ impl Exchange {
             .borrow_mut()
             .access_key
             .get_or_insert_with(|| access_key.into());
-        let admitted = self.wait(SHORT_PATIENCE, |socket| socket.is_admitted.then_some(()));
+        let admitted = self.wait(SHORT_TIMEOUT, |socket| socket.is_admitted.then_some(()));
         admitted.await.map_err(|_| SLOW_DOWN)
     }
 
@@ -133,11 +133,11 @@ impl Exchange {
     async fn take(
         &self,
         wanted: usize,
-        patience: Duration,
+        timeout: Duration,
         find: &dyn Fn(&[u8]) -> Option<usize>,
     ) -> Handled<Vec<u8>> {
         self.socket.borrow_mut().wanted = wanted;
-        let found = self.wait(patience, |socket| {
+        let found = self.wait(timeout, |socket| {
             let count = find(&socket.input).or((socket.input.len() >= wanted).then_some(wanted));
             socket.is_stalled = count.is_none() && !socket.has_ended;
             (!socket.is_stalled).then_some(count)
@@ -152,7 +152,7 @@ impl Exchange {
     async fn read_head(&mut self) -> Handled {
         let end = |bytes: &[u8]| Some(bytes.windows(4).position(|it| it == b"\r\n\r\n")? + 4);
         self.request =
-            Request::parse(&self.take(HEAD_BYTES_MAX, SHORT_PATIENCE, &end).await?)?.into();
+            Request::parse(&self.take(HEAD_BYTES_MAX, SHORT_TIMEOUT, &end).await?)?.into();
         self.unread = self.request.length;
         Ok(())
     }

@@ -1,6 +1,6 @@
 //! One connection of a handler: collects a request, and sends its response.
 //!
-//! Limits: `body_bytes_max`; `PATIENCE` for a head, and for each piece of a body or a response.
+//! Limits: `body_bytes_max`; `TIMEOUT` for a head, and for each piece of a body or a response.
 
 use super::cgi::{self, Delivery};
 use crate::base::heap::TryGrow;
@@ -13,7 +13,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 /// Each byte of a body extends the deadline by this much, so a client needs 250 bytes a second to keep its connection.
 const BODY_BYTE_MS: u64 = 4;
 const CONTINUE: &[u8] = b"HTTP/1.1 100 Continue\r\n\r\n";
@@ -61,14 +61,14 @@ impl Client {
             stage: Stage::Head,
             bytes: Vec::new(),
             variables: Vec::new(),
-            deadline: now + PATIENCE,
+            deadline: now + TIMEOUT,
             body_bytes_max,
         }
     }
 
     /// It has come from another node, whose clock is not this one's.
     pub fn renew_deadline(&mut self, now: Instant) {
-        self.deadline = now + PATIENCE;
+        self.deadline = now + TIMEOUT;
     }
 
     pub fn buffered_bytes(&self) -> usize {
@@ -126,7 +126,7 @@ impl Client {
         self.bytes.try_grow(data).map_err(|_| BUSY)?;
         self.bytes.extend_from_slice(&input[marks..][..data]);
         let earned = Duration::from_millis(data as u64 * BODY_BYTE_MS);
-        self.deadline = (self.deadline + earned).min(now + PATIENCE);
+        self.deadline = (self.deadline + earned).min(now + TIMEOUT);
         if is_complete {
             self.variables.push(cgi::content_length(self.bytes.len()));
             self.stage = Stage::Complete;
@@ -172,7 +172,7 @@ impl Client {
     }
 
     pub fn respond(&mut self, now: Instant, response: Vec<u8>) {
-        (self.bytes, self.stage, self.deadline) = (response, Stage::Response(0), now + PATIENCE);
+        (self.bytes, self.stage, self.deadline) = (response, Stage::Response(0), now + TIMEOUT);
     }
 
     pub fn refuse(&mut self, now: Instant, problem: Problem, date: &str) {
@@ -188,7 +188,7 @@ impl Client {
         *sent += count;
         if *sent < self.bytes.len() {
             if count > 0 {
-                self.deadline = now + PATIENCE;
+                self.deadline = now + TIMEOUT;
             }
         } else if self.delivery.keeps_alive {
             *self = Self::new(self.place, now, self.body_bytes_max);
