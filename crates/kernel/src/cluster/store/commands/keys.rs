@@ -43,15 +43,13 @@ pub const ROWS: &[Command] = &[
         to.clear();
         reply.ok();
         Ok(())
-    })
-    .note("keeps the services of the mesh"),
+    }),
     write("flushall", -1, NO_KEY, |to, words, reply| {
         check_flush(words)?;
         to.clear_all();
         reply.ok();
         Ok(())
-    })
-    .note("keeps the services of the mesh"),
+    }),
     read("object", -2, Keys::At(2, 2, 1), object)
         .note("`ENCODING`, `REFCOUNT` and `IDLETIME`, which is always 0"),
     read("memory", -2, Keys::At(2, 2, 1), memory).note("only `USAGE`"),
