@@ -307,7 +307,8 @@ fn the_settings_are_those_of_the_parser() {
     let parser = Document::read("crates/kernel/src/base/config.rs").text;
     let arms = parser
         .lines()
-        .filter_map(|line| line.trim().strip_prefix('"')?.split_once("\" => self."));
+        .filter_map(|line| line.trim().strip_prefix('"')?.split_once("\" => "))
+        .filter(|(_, body)| body.starts_with("self.") || *body == "{");
     let known: BTreeSet<&str> = arms.map(|(key, _)| key).collect();
     let listed: BTreeSet<&str> = rows.iter().map(|row| row[0].as_str()).collect();
     assert_eq!(listed, known);

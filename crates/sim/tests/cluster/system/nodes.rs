@@ -108,7 +108,7 @@ fn no_client_command_reaches_the_mesh() {
     lab.world.answer_of(0, "mesh register web 10.77.0.7:80");
     for shards in [1, 2] {
         if shards > 1 {
-            lab.world.answer_of(0, "shard resize 2");
+            lab.world.answer_of(0, "shard split 0");
             lab.wait(3000);
         }
         for (line, expected) in [
