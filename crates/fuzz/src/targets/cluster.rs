@@ -1,11 +1,17 @@
-//! Messages between nodes, and the records of the consensus logs.
+//! Messages between nodes, and the records of the consensus logs and the system tables.
 
-use crate::{Harness, accepted, messages};
+use crate::{Harness, accepted, messages, text};
 use rayos_kernel::base::time::{Duration, Instant};
+use rayos_kernel::cluster::diststore::catalog;
 use rayos_kernel::cluster::raft::{self, Member, NodeId, Raft, Recovery, Start};
+use rayos_kernel::cluster::store::state::value::Hash;
 use rayos_kernel::cluster::transport::{content::Content, datagram};
-use rayos_kernel::cluster::{bft, bulk, database, diststore, notary, traces};
+use rayos_kernel::cluster::{bft, bulk, database, diststore, notary, overlays, traces};
+use rayos_kernel::mesh::gateway::{message::Request, registry::Registry};
+use rayos_kernel::net::tcp::Tcp;
 use rayos_kernel::storage::log::LogModel;
+use rayos_kernel::workloads::containers::migration::{saved::SavedContainer, wire};
+use rayos_kernel::workloads::schedule::{images, records};
 
 pub const HARNESSES: &[(&str, Harness)] = &[
     ("datagram", |it| {
@@ -30,6 +36,21 @@ pub const HARNESSES: &[(&str, Harness)] = &[
     ("bulk", |it| accepted(bulk::stream::Head::parse(it))),
     ("notary", |it| {
         accepted(notary::founding::Introduction::parse(it))
+    }),
+    ("overlay", |it| {
+        accepted(postcard::from_bytes::<overlays::Announcement>(it))
+    }),
+    ("migration", migration),
+    ("schedule", schedule),
+    ("schedule-image", |it| {
+        accepted(records::decode::<images::Message>(it))
+    }),
+    ("mesh", mesh),
+    ("diststore-catalog", diststore_catalog),
+    ("diststore-chunk", |it| {
+        diststore::Blocks::parse(it.into())?
+            .is_intact()
+            .then_some(())
     }),
 ];
 
@@ -81,4 +102,65 @@ fn diststore_peer(input: &[u8]) -> Option<()> {
             .filter_map(|it| peer.receive(it, true))
             .last(),
     )
+}
+
+/// A message without its length. Pages are written to memory, and connections are restored.
+fn migration(input: &[u8]) -> Option<()> {
+    match wire::decode(input).ok()? {
+        (wire::Message::Pages(mut batch), payload) => {
+            batch.bytes = payload.into();
+            batch.write_to(&mut [0; 4096])
+        }
+        (wire::Message::State, payload) => {
+            let (_, _, links, _): SavedContainer = wire::decode(payload).ok()?.0;
+            let mut tcp = Tcp::new([7; 16], 1 << 20);
+            links
+                .used
+                .iter()
+                .try_for_each(|(.., it)| accepted(tcp.restore(Instant::ZERO, it)))
+        }
+        _ => Some(()),
+    }
+}
+
+/// A table of the messages that consist of `prefix` and `FIELD=VALUE`.
+fn table(input: &[u8], prefix: &str) -> Hash {
+    let mut table = Hash::default();
+    for message in messages(input).filter_map(|it| it.strip_prefix(prefix.as_bytes())) {
+        if let Some(at) = message.iter().position(|it| *it == b'=') {
+            table.insert(&message[..at], message[at + 1..].into());
+        }
+    }
+    table
+}
+
+fn schedule(input: &[u8]) -> Option<()> {
+    let tables = ["wishes", "plans", "reports"].map(|name| (name, table(input, name)));
+    let find = |name: &str| Some((1, Some(&tables.iter().find(|it| name.ends_with(it.0))?.1)));
+    let (mut reader, mut state, mut leases) = <(records::Reader, _, _)>::default();
+    reader.read(Instant::ZERO, find, &mut state, &mut leases)?;
+    accepted(reader.garbage(&state));
+    Some(())
+}
+
+/// A message is a version of the table, with `FIELD=VALUE` lines. Accepted if the last one routes a request.
+fn mesh(input: &[u8]) -> Option<()> {
+    let request = Request::parse(b"GET /api HTTP/1.1\r\nHost: web\r\nx: 1\r\n\r\n").ok()??;
+    let (mut registry, mut routed) = (Registry::new(1), None);
+    for message in messages(input) {
+        registry.learn(text(message)?.lines().filter_map(|it| it.split_once('=')));
+        routed = accepted(registry.ask(Instant::ZERO, &request, [10, 0, 0, 2].into()));
+    }
+    routed
+}
+
+fn diststore_catalog(input: &[u8]) -> Option<()> {
+    let table = table(input, "");
+    for (_, record) in catalog::under(&table, "o/") {
+        accepted(catalog::decode::<diststore::Object>(record).map(|it| it.0.bytes()));
+    }
+    accepted(catalog::object_at(&table, 1));
+    let mut map: diststore::Map = catalog::get(&table, catalog::MAP).ok()??;
+    map.plan();
+    accepted(catalog::Space::of(&table))
 }

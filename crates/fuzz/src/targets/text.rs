@@ -1,6 +1,7 @@
-//! Settings, configuration files, rules and shell input.
+//! Settings, configuration files, rules, shell input and requests to the guest agent.
 
 use crate::{Harness, accepted, messages, text};
+use rayos_kernel::api::agent::{AGENT_REQUEST_BYTES_MAX, Agent};
 use rayos_kernel::base::{alert_rule, config::Config, time::Instant};
 use rayos_kernel::boot::cloud;
 use rayos_kernel::net::firewall;
@@ -37,6 +38,7 @@ pub const HARNESSES: &[(&str, Harness)] = &[
         )
     }),
     ("keys", keys),
+    ("agent", agent),
 ];
 
 fn words(input: &[u8]) -> Option<Vec<&str>> {
@@ -56,4 +58,20 @@ fn keys(input: &[u8]) -> Option<()> {
         .iter()
         .map(|it| decoder.step(Instant::ZERO, *it).len());
     (counts.sum::<usize>() > 0).then_some(())
+}
+
+/// Reads as the agent does from its port. Accepted if the last request is valid JSON.
+fn agent(mut input: &[u8]) -> Option<()> {
+    let (mut agent, mut last) = (Agent::default(), None);
+    while !input.is_empty() {
+        let room = AGENT_REQUEST_BYTES_MAX - agent.input.len();
+        assert!(room > 0, "the agent is stuck");
+        agent
+            .input
+            .extend(input.split_off(..room.min(64).min(input.len()))?);
+        while let Some(request) = agent.take_request() {
+            last = request.ok().map(|it| it.to_string());
+        }
+    }
+    accepted(last)
 }

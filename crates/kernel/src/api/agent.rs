@@ -76,7 +76,7 @@ counters! {
 #[derive(Default)]
 pub struct Agent {
     is_on: bool,
-    input: Vec<u8>,
+    pub input: Vec<u8>,
     output: Vec<u8>,
     /// Another request may have come with the last one.
     has_more: bool,
@@ -85,7 +85,7 @@ pub struct Agent {
 
 impl Agent {
     /// The next whole request, or why the input is none.
-    fn take_request(&mut self) -> Option<Result<Value, &'static str>> {
+    pub fn take_request(&mut self) -> Option<Result<Value, &'static str>> {
         if let Some(at) = self.input.iter().rposition(|it| *it == DELIMITER) {
             self.input.drain(..=at);
         }

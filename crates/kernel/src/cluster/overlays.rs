@@ -31,7 +31,7 @@ const GONE_AFTER: Duration = Duration::from_secs(10);
 const LANE_SHIFT: u32 = 56;
 
 #[derive(Serialize, Deserialize)]
-struct Announcement {
+pub struct Announcement {
     vni: u32,
     is_sealed: bool,
     /// `None` until the sender has heard the receiver.

@@ -13,6 +13,7 @@ use alloc::vec;
 use core::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use core::time::Duration;
 use random::Random;
+use rustls::SupportedCipherSuite;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::UnixTime;
 use rustls::time_provider::TimeProvider;
@@ -48,6 +49,17 @@ impl Provider {
             random,
             clock: Arc::default(),
         }
+    }
+
+    /// Only for fuzzing: restarts the random bytes, also those of `self`, and keeps the one suite that `choose` returns.
+    pub fn for_fuzzing(
+        &self,
+        choose: impl FnOnce(&[SupportedCipherSuite]) -> SupportedCipherSuite,
+    ) -> Self {
+        self.random.reseed([0; 32]);
+        let mut provider = self.clone();
+        Arc::make_mut(&mut provider.crypto).cipher_suites = vec![choose(&suites::ALL)];
+        provider
     }
 
     /// Certificates are issued at this time, and checked against it.

@@ -34,6 +34,11 @@ impl Random {
         bytes
     }
 
+    pub fn reseed(self, seed: [u8; 32]) {
+        self.set_key(&seed);
+        self.0.draws.store(0, Relaxed);
+    }
+
     fn set_key(self, key: &[u8]) {
         for (word, bytes) in self.0.key.iter().zip(key.as_chunks().0) {
             word.store(u64::from_le_bytes(*bytes), Relaxed);

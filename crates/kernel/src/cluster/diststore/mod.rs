@@ -6,7 +6,7 @@
 //!
 //! Only `turn`, `local` and `commands` know the kernel; the rest runs in the simulation of `tests` as it is.
 
-mod catalog;
+pub mod catalog;
 mod chunk;
 mod commands;
 mod error;
@@ -26,7 +26,10 @@ mod turn;
 mod upkeep;
 mod volume;
 
+pub use chunk::Blocks;
 pub use commands::zero_access_keys;
+pub use map::Map;
+pub use objects::Object;
 pub use turn::ENTRY;
 
 /// The table of the system keyspace that holds the catalog.

@@ -31,7 +31,7 @@ const RETRY_AFTER: Duration = Duration::from_secs(5);
 const OFFER_FOR: Duration = Duration::from_millis(500);
 
 #[derive(Serialize, Deserialize)]
-enum Message {
+pub enum Message {
     Ask {
         digest: Digest,
         offset: usize,

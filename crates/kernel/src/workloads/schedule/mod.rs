@@ -7,7 +7,7 @@ mod agent;
 mod changes;
 mod commands;
 pub mod gauge;
-mod images;
+pub mod images;
 pub mod lease;
 mod machines;
 pub mod migrator;
@@ -15,7 +15,7 @@ mod moves;
 mod options;
 pub mod placement;
 pub mod planner;
-mod records;
+pub mod records;
 pub mod state;
 mod turn;
 

@@ -6,7 +6,8 @@
 use super::lease::Leases;
 use super::state::{NodeNumber, NodeReport, Plan, Policy, ReplicaId, Service, State, Wishes};
 use crate::base::time::Instant;
-use crate::cluster::database::{Condition, Database, Update};
+use crate::cluster::database::{Condition, Update};
+use crate::cluster::store::state::value::Hash;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use alloc::{format, vec};
@@ -92,15 +93,14 @@ pub struct Reader {
 
 impl Reader {
     /// Says whether more than beats has changed. `None` if a value has an unknown format; then no lease is renewed.
-    pub fn read(
+    pub fn read<'a>(
         &mut self,
         now: Instant,
-        database: &Database,
+        table: impl Fn(&str) -> Option<(u64, Option<&'a Hash>)>,
         state: &mut State,
         leases: &mut Leases,
     ) -> Option<bool> {
-        let hashes =
-            [DESIRED_STATE, PLANS, REPORTS].map(|name| database.table(name).unwrap_or_default());
+        let hashes = [DESIRED_STATE, PLANS, REPORTS].map(|name| table(name).unwrap_or_default());
         let [wishes, plans, reports] = [0, 1, 2].map(|index| {
             let (version, hash) = hashes[index];
             (version != self.versions[index]).then(|| hash.into_iter().flat_map(|it| it.iter()))

@@ -133,9 +133,10 @@ impl Scheduler {
         if !database.has_data() {
             return;
         }
+        let table = |name: &str| database.table(name);
         match self
             .reader
-            .read(now, database, &mut self.state, &mut self.leases)
+            .read(now, table, &mut self.state, &mut self.leases)
         {
             Some(false) => {}
             Some(true) => {

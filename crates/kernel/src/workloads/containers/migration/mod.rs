@@ -11,9 +11,9 @@ pub(super) mod interpreted;
 #[cfg(target_os = "none")]
 pub(super) mod native;
 mod pages;
-mod saved;
+pub mod saved;
 pub(super) mod transit;
-mod wire;
+pub mod wire;
 
 use self::arrival::Arrival;
 use self::departure::Departure;

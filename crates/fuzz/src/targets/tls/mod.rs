@@ -1,0 +1,146 @@
+//! TLS connections over TCP, handshakes over QUIC, certificates and keys.
+
+mod null_cipher;
+
+use crate::{Harness, accepted, messages, padded};
+use rayos_kernel::net::http::websocket::base64;
+use rayos_tls::quic::Handshake;
+use rayos_tls::{Alpn, Authority, Buffers, Certificate, Config, Provider, Role, Roots};
+use std::sync::{LazyLock, OnceLock};
+
+pub const HARNESSES: &[(&str, Harness)] = &[
+    ("server", |it| endpoint(it, &Role::Server(Alpn::Http))),
+    ("quic-server", |it| quic(it, None)),
+    ("quic-client", |it| quic(it, Some("node".into()))),
+    ("pem", pem),
+    ("der", der),
+    ("client", |it| {
+        endpoint(it, &Role::Client("node".into(), Alpn::Http))
+    }),
+    ("session", session),
+];
+
+const PEER: ([u8; 4], u16) = ([10, 0, 0, 2], 443);
+
+// A provider is never freed, so all inputs share one.
+static PROVIDER: LazyLock<Provider> = LazyLock::new(|| Provider::new([1; 32]));
+
+pub fn config() -> Option<&'static Config> {
+    static CONFIG: OnceLock<Option<Config>> = OnceLock::new();
+    CONFIG.get_or_init(|| new_config(&PROVIDER)).as_ref()
+}
+
+fn new_config(provider: &Provider) -> Option<Config> {
+    static AUTHORITY: LazyLock<Option<Authority>> = LazyLock::new(|| Authority::new(b"fuzz").ok());
+    provider.set_time(1_800_000_000);
+    let own = (AUTHORITY.as_ref()?, &["node".into(), "10.0.0.2".into()][..]);
+    Config::new(provider, own, (Vec::new(), None), Roots::public()).ok()
+}
+
+fn endpoint(input: &[u8], role: &Role) -> Option<()> {
+    let mut connection = config()?.begin(role, PEER.into()).ok()?;
+    let mut buffers = Buffers::default();
+    for message in messages(input) {
+        buffers.incoming.extend(message);
+        connection.receive(&mut buffers).ok()?;
+    }
+    accepted(buffers.outgoing)
+}
+
+/// A client and a server take turns. In the first byte, bits 0 and 1 select the cipher suite (3 is the null cipher),
+/// bit 2 client certificates, and bit 3 resumption.
+fn session(mut input: &[u8]) -> Option<()> {
+    thread_local!(static OWN: Provider = Provider::new([0; 32]));
+    let mode = usize::from(*input.split_off_first()?);
+    let choose = |all: &[_]| {
+        all.get(mode & 3)
+            .copied()
+            .unwrap_or_else(|| null_cipher::replacing(all[0]))
+    };
+    let config = new_config(&OWN.with(|it| it.for_fuzzing(choose)))?;
+    let roles = match mode & 4 {
+        0 => [
+            Role::Client("node".into(), Alpn::Http),
+            Role::Server(Alpn::Http),
+        ],
+        _ => [Role::NodeClient, Role::NodeServer],
+    };
+    if mode & 8 != 0 {
+        talk(&config, &roles, &[], true).expect("an undisturbed handshake succeeds");
+    }
+    talk(&config, &roles, input, mode & 3 != 3)
+}
+
+/// A message is one turn: an action, a 16-bit offset into that side's flight, and bytes. Five undisturbed turns follow.
+/// Accepted if the handshake completes and all application data arrives.
+fn talk(config: &Config, roles: &[Role; 2], input: &[u8], is_encrypted: bool) -> Option<()> {
+    let begin = |side: usize| config.begin(&roles[side], PEER.into()).ok();
+    let mut connections = [begin(0)?, begin(1)?];
+    let (mut buffers, mut sent) = <([Buffers; 2], [Vec<u8>; 2])>::default();
+    for (turn, message) in messages(input).take(64).chain([&[][..]; 5]).enumerate() {
+        let (side, peer) = (turn % 2, 1 - turn % 2);
+        let (connection, own) = (&mut connections[side], &mut buffers[side]);
+        let result = connection.receive(own);
+        assert!(
+            !is_encrypted || sent[peer].starts_with(&own.plain),
+            "forged data"
+        );
+        result.ok()?;
+        let ([action, high, low], bytes) = (padded(message), message.get(3..).unwrap_or_default());
+        let at = own
+            .outgoing
+            .len()
+            .min(u16::from_be_bytes([high, low]).into());
+        let mut held = Vec::new();
+        match action {
+            1 => {
+                connection.send(bytes, own).ok()?;
+                sent[side].extend(bytes);
+            }
+            2 => connection.finish(own).ok()?,
+            3 => own.outgoing[at..]
+                .iter_mut()
+                .zip(bytes)
+                .for_each(|(it, mask)| *it ^= mask),
+            4 => drop(own.outgoing.splice(at..at, bytes.iter().copied())),
+            5 => drop(own.outgoing.splice(at.., bytes.iter().copied())),
+            6 => held = own.outgoing.split_off(at),
+            _ => {}
+        }
+        let flight = std::mem::replace(&mut own.outgoing, held);
+        buffers[peer].incoming.extend(flight);
+    }
+    let is_done =
+        |side: usize| !connections[side].is_handshaking() && buffers[side].plain == sent[1 - side];
+    (is_done(0) && is_done(1)).then_some(())
+}
+
+/// A message is a handshake message without its length. QUIC does the encryption, so all of them can be reached.
+fn quic(input: &[u8], server_name: Option<Box<str>>) -> Option<()> {
+    let (mut handshake, mut keys) = (Handshake::new(server_name, Vec::new()), None);
+    let mut advance = |bytes: &[u8]| handshake.advance(config()?, bytes).ok();
+    advance(&[])?;
+    for message in messages(input) {
+        let (kind, body) = message.split_at_checked(1)?;
+        let length = (body.len() as u32).to_be_bytes();
+        keys = keys.or(advance(&[kind, &length[1..], body].concat())?.handshake_keys);
+    }
+    accepted(keys)
+}
+
+fn pem(input: &[u8]) -> Option<()> {
+    accepted(Roots::public().with_pem(input));
+    accepted(Certificate::from_pem(input, &PROVIDER))
+}
+
+/// The messages are a certificate and its private key.
+fn der(input: &[u8]) -> Option<()> {
+    let sections = ["CERTIFICATE", "PRIVATE KEY"].iter().zip(messages(input));
+    let sections = sections.map(|(label, der)| {
+        format!(
+            "-----BEGIN {label}-----\n{}\n-----END {label}-----\n",
+            base64(der)
+        )
+    });
+    pem(sections.collect::<String>().as_bytes())
+}

@@ -1,0 +1,72 @@
+//! Records without encryption or tag, so that mutations reach the messages after the hellos.
+
+use rustls::crypto::CipherSuiteCommon;
+use rustls::crypto::cipher::*;
+use rustls::{
+    ConnectionTrafficSecrets, ContentType, Error, ProtocolVersion, SupportedCipherSuite,
+    Tls13CipherSuite,
+};
+use std::sync::OnceLock;
+
+struct Null;
+
+/// Keeps the number and the hash of `suite`, which must be the same in every call.
+pub fn replacing(suite: SupportedCipherSuite) -> SupportedCipherSuite {
+    static SUITE: OnceLock<Tls13CipherSuite> = OnceLock::new();
+    let suite = suite.tls13().expect("there is only TLS 1.3");
+    SupportedCipherSuite::Tls13(SUITE.get_or_init(|| Tls13CipherSuite {
+        common: CipherSuiteCommon { ..suite.common },
+        aead_alg: &Null,
+        ..*suite
+    }))
+}
+
+impl Tls13AeadAlgorithm for Null {
+    fn encrypter(&self, _: AeadKey, _: Iv) -> Box<dyn MessageEncrypter> {
+        Box::new(Self)
+    }
+
+    fn decrypter(&self, _: AeadKey, _: Iv) -> Box<dyn MessageDecrypter> {
+        Box::new(Self)
+    }
+
+    fn key_len(&self) -> usize {
+        32
+    }
+
+    fn extract_keys(
+        &self,
+        _: AeadKey,
+        _: Iv,
+    ) -> Result<ConnectionTrafficSecrets, UnsupportedOperationError> {
+        Err(UnsupportedOperationError)
+    }
+}
+
+impl MessageEncrypter for Null {
+    fn encrypt(
+        &mut self,
+        message: OutboundPlainMessage<'_>,
+        _: u64,
+    ) -> Result<OutboundOpaqueMessage, Error> {
+        let mut payload = PrefixedPayload::with_capacity(message.payload.len() + 1);
+        payload.extend_from_chunks(&message.payload);
+        payload.extend_from_slice(&message.typ.to_array());
+        let (kind, version) = (ContentType::ApplicationData, ProtocolVersion::TLSv1_2);
+        Ok(OutboundOpaqueMessage::new(kind, version, payload))
+    }
+
+    fn encrypted_payload_len(&self, length: usize) -> usize {
+        length + 1
+    }
+}
+
+impl MessageDecrypter for Null {
+    fn decrypt<'a>(
+        &mut self,
+        message: InboundOpaqueMessage<'a>,
+        _: u64,
+    ) -> Result<InboundPlainMessage<'a>, Error> {
+        message.into_tls13_unpadded_message()
+    }
+}
