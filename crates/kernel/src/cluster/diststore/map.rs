@@ -4,13 +4,14 @@
 //! Invariant: a shard changes one member at a time, and meanwhile needs majorities of both the old and the new members.
 
 use super::DISTSTORE_SHARDS;
-use super::chunk::{CHUNK_BYTES, mix};
+use super::chunk::{CHUNK_BYTES, CHUNKS, mix};
 use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec;
 use alloc::vec::Vec;
 use core::ops::Range;
-use serde::{Deserialize, Serialize};
+use serde::de::Error;
+use serde::{Deserialize, Deserializer, Serialize};
 
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 pub struct Map {
@@ -35,7 +36,9 @@ pub struct Arena {
 
 #[derive(Clone, Copy, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Extent {
+    #[serde(deserialize_with = "at_most::<CHUNKS, _>")]
     pub first: u64,
+    #[serde(deserialize_with = "at_most::<{ CHUNKS * CHUNK_BYTES as u64 }, _>")]
     pub bytes: u64,
     /// That of its arena. Older blocks are not its own.
     pub epoch: u64,
@@ -91,6 +94,11 @@ pub struct Move {
 
 #[derive(Clone, Copy, Default, PartialEq, Debug, Serialize, Deserialize)]
 pub struct ShardSet([u128; DISTSTORE_SHARDS / 128]);
+
+fn at_most<'a, const MAX: u64, D: Deserializer<'a>>(record: D) -> Result<u64, D::Error> {
+    let number = Some(u64::deserialize(record)?).filter(|it| *it <= MAX);
+    number.ok_or_else(|| D::Error::custom("out of range"))
+}
 
 impl Consistency {
     pub const NAMES: &[&str] = &["strong", "causal", "eventual"];
