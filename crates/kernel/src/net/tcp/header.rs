@@ -12,7 +12,7 @@ pub const TIMESTAMPS_BYTES: usize = 12;
 pub const SACK_BLOCKS_SENT_MAX: usize = 3;
 const SACK_BLOCKS_READ_MAX: usize = 4;
 /// RFC 7323, section 2.3: larger shifts mean this one.
-const WINDOW_SHIFT_MAX: u8 = 14;
+pub const WINDOW_SHIFT_MAX: u8 = 14;
 
 pub mod flags {
     pub const FIN: u8 = 0x01;

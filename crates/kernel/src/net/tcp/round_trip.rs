@@ -6,7 +6,7 @@ use crate::base::time::{Duration, Instant};
 const FIRST_WAIT: Duration = Duration::from_secs(1);
 /// Shorter waits would take the other side's delayed acknowledgements for losses.
 const WAIT_MIN: Duration = Duration::from_millis(200);
-const WAIT_MAX: Duration = Duration::from_secs(120);
+pub const WAIT_MAX: Duration = Duration::from_secs(120);
 /// The shortest round trip is that of the last two spans of this length.
 const MINIMUM_SPAN: Duration = Duration::from_secs(60);
 

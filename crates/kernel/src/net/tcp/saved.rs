@@ -10,9 +10,10 @@ use super::context::clock_at;
 use super::cubic::Cubic;
 use super::flow::{Flow, Place};
 use super::half_open::HalfOpen;
-use super::header::Header;
+use super::header::{Header, WINDOW_SHIFT_MAX};
 use super::receiver::Confirm;
 use super::ring::Ring;
+use super::round_trip::WAIT_MAX;
 use super::sequence::Sequence;
 use super::types::{ConnectionId, End};
 use crate::base::tenant::Tenant;
@@ -21,6 +22,9 @@ use crate::limits::TCP_HALF_OPEN_MAX;
 use crate::net::packet::Endpoint;
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
+
+/// Above that of any interface.
+const MTU_MAX: usize = 1 << 20;
 
 /// The states in which a connection can be saved.
 const STATES: [State; 6] = [
@@ -139,9 +143,12 @@ impl Tcp {
         saved
     }
 
-    /// `None` if there is no room for it; the peer then gets a reset.
+    /// `None` if it is invalid or there is no room for it; the peer then gets a reset.
     pub fn restore(&mut self, now: Instant, saved: &SavedConnection) -> Option<ConnectionId> {
         self.now = now;
+        if !saved.is_valid() {
+            return None;
+        }
         let flow = flow(saved.ends);
         let (hash, group) = (self.vacate(&flow)?, self.secret.group(flow.remote.address));
         let connection = saved.without_bytes(now, hash, group)?;
@@ -196,6 +203,9 @@ impl Tcp {
     }
 
     fn restore_half_open(&mut self, now: Instant, saved: &SavedHalfOpen) -> Option<()> {
+        if saved.request.window_shift > Some(WINDOW_SHIFT_MAX) || saved.mtu > MTU_MAX {
+            return None;
+        }
         let flow = flow(saved.ends);
         let hash = self.vacate(&flow)?;
         let index = self.half_opens.insert(HalfOpen {
@@ -272,6 +282,17 @@ impl SavedConnection {
         })
     }
 
+    /// Another node has written it.
+    fn is_valid(&self) -> bool {
+        let outgoing = &self.outgoing;
+        let in_flight = outgoing.next.since(self.first_unconfirmed);
+        in_flight <= outgoing.bytes.len() + usize::from(self.has_sent_end)
+            && outgoing.window_shift.max(self.incoming.window_shift) <= WINDOW_SHIFT_MAX
+            && outgoing.window <= usize::from(u16::MAX) << WINDOW_SHIFT_MAX
+            && self.segment_bytes_peer <= usize::from(u16::MAX)
+            && self.mtu <= MTU_MAX
+    }
+
     fn without_bytes(&self, now: Instant, hash: u32, group: u16) -> Option<Connection> {
         let (outgoing, incoming, first) = (&self.outgoing, &self.incoming, self.first_unconfirmed);
         let mut connection =
@@ -301,7 +322,9 @@ impl SavedConnection {
         (sender.window_shift, sender.window_told) = (outgoing.window_shift, self.window_told);
         sender.congestion = Cubic::new(segment);
         if let Some(nanos) = self.round_trip_ns {
-            sender.round_trip.measured(now, Duration::from_nanos(nanos));
+            sender
+                .round_trip
+                .measured(now, Duration::from_nanos(nanos).min(WAIT_MAX));
         }
         if first != sender.next {
             sender.flights.push(first, sender.next, now, 0);
