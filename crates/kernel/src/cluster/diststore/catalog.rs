@@ -13,6 +13,7 @@
 //!
 //! Invariant: an extent is allocated together with the record that names it, so what no record names is garbage.
 
+use super::DISTSTORE_SHARDS;
 use super::chunk::CHUNK_BYTES;
 use super::error::{Outcome, StoreError};
 use super::map::{Arena, Extent, Map};
@@ -185,6 +186,9 @@ impl Edit<'_> {
         change: &mut dyn FnMut(&mut Self, &mut Map) -> Outcome<()>,
     ) -> Outcome<()> {
         let mut map: Map = get(self.catalog, MAP)?.ok_or(StoreError::NoCatalog)?;
+        if map.shards.len() != DISTSTORE_SHARDS || map.epoch == u64::MAX {
+            return Err(StoreError::OtherVersion);
+        }
         map.epoch += 1;
         let before = map.clone();
         change(self, &mut map)?;
@@ -201,13 +205,16 @@ impl Edit<'_> {
             self.get(NEXT)?.unwrap_or(0),
             bytes.div_ceil(CHUNK_BYTES as u64),
         );
-        if first + count > map.arena.end {
+        if count
+            .checked_add(first)
+            .is_none_or(|end| end > map.arena.end)
+        {
             let largest = Space::of(self.catalog)?
                 .free
                 .into_iter()
                 .max_by_key(|it| it.end - it.start);
             let free = largest
-                .filter(|it| it.start + count <= it.end)
+                .filter(|it| count <= it.end - it.start)
                 .ok_or(StoreError::Full)?;
             (first, map.arena) = (
                 free.start,
