@@ -13,7 +13,6 @@ use alloc::vec;
 use core::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use core::time::Duration;
 use random::Random;
-use rustls::SupportedCipherSuite;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::UnixTime;
 use rustls::time_provider::TimeProvider;
@@ -52,9 +51,10 @@ impl Provider {
     }
 
     /// Only for fuzzing: restarts the random bytes, also those of `self`, and keeps the one suite that `choose` returns.
+    #[cfg(not(target_os = "none"))]
     pub fn for_fuzzing(
         &self,
-        choose: impl FnOnce(&[SupportedCipherSuite]) -> SupportedCipherSuite,
+        choose: impl FnOnce(&[rustls::SupportedCipherSuite]) -> rustls::SupportedCipherSuite,
     ) -> Self {
         self.random.reseed([0; 32]);
         let mut provider = self.clone();

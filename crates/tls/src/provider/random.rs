@@ -34,6 +34,7 @@ impl Random {
         bytes
     }
 
+    #[cfg(not(target_os = "none"))]
     pub fn reseed(self, seed: [u8; 32]) {
         self.set_key(&seed);
         self.0.draws.store(0, Relaxed);
