@@ -125,7 +125,8 @@ fn read_one(config: &dyn ConfigSpace, function: &Function, index: u8, count: u8)
     };
     Some(Bar {
         index,
-        start: u64::from(high) << 32 | u64::from(low & !0xf),
+        // Aligned to its size, so that no address in it overflows.
+        start: (u64::from(high) << 32 | u64::from(low)) & mask,
         bytes,
         is_64,
         is_prefetchable: low & PREFETCHABLE != 0,
