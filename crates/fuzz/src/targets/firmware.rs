@@ -1,10 +1,14 @@
 //! What firmware and devices report.
 
+mod controllers;
+mod pci;
+
 use crate::{Harness, accepted, messages};
-use rayos_kernel::boot::firmware_log;
+use rayos_kernel::boot::{firmware_log, hand_over::HandOver, pvh};
 use rayos_kernel::drivers::acpi::Acpi;
 use rayos_kernel::drivers::tpm::codec::{attest, capability, key, nv, packet, pcr, session};
 use rayos_kernel::drivers::usb::descriptors::parse_interfaces;
+use rayos_kernel::drivers::virtio::queue::{Piece, Queue};
 
 pub const HARNESSES: &[(&str, Harness)] = &[
     ("acpi", acpi),
@@ -12,6 +16,12 @@ pub const HARNESSES: &[(&str, Harness)] = &[
     ("tpm-response", tpm_response),
     ("tpm-parameters", tpm_parameters),
     ("usb", |it| accepted(parse_interfaces(it).ok()?)),
+    ("pci", pci::bus),
+    ("ahci", controllers::ahci),
+    ("nvme", controllers::nvme),
+    ("usb-device", controllers::usb_device),
+    ("used-ring", used_ring),
+    ("boot-loader", boot_loader),
 ];
 
 /// Message N is at address N, starting with the root pointer at 1. The others are a table's signature and body.
@@ -47,4 +57,45 @@ fn tpm_parameters(input: &[u8]) -> Option<()> {
         .or(accepted(nv::parse_public(input)))
         .or(accepted(pcr::PcrValues::parse(input)))
         .or(accepted(session::Session::parse(Some(0x0200_0000), input)))
+}
+
+/// Each message is the used ring after the driver has filled the queue. Accepted if a request was completed.
+fn used_ring(input: &[u8]) -> Option<()> {
+    let (has_event_index, input) = input.split_first()?;
+    let mut queue = Queue::new(0, 8, has_event_index & 1 != 0).ok()?;
+    let ring = (queue.places().used - queue.places().descriptors) as usize;
+    let pieces = [Piece {
+        device_address: 0,
+        bytes: 16,
+    }; 2];
+    // By token: the writable bytes of the requests in flight.
+    let mut offered = Vec::new();
+    for message in messages(input).take(64) {
+        while let token = offered.len()
+            && queue
+                .add(&pieces[..1], &pieces[..token % 3], token as u32)
+                .is_ok()
+        {
+            offered.push(Some(token as u32 % 3 * 16));
+        }
+        queue.publish();
+        queue
+            .memory()
+            .write_bytes(ring, &crate::padded::<70>(message));
+        queue.want_interrupt_after(2).ok()?;
+        while let Some(used) = queue.pop().ok()? {
+            assert!(Some(used.bytes) <= offered[used.token as usize].take());
+        }
+    }
+    offered.contains(&None).then_some(())
+}
+
+/// The RAM disk of the UEFI stage, or PVH's memory: message N is at address N, starting with the start info at 0.
+fn boot_loader(input: &[u8]) -> Option<()> {
+    let at = |address: u64| messages(input).nth(address as usize);
+    let reader = pvh::Reader {
+        bytes: &|address, length| at(address)?.get(..length),
+        text: &|address, length| crate::text(at(address)?.chunks(length).next()?),
+    };
+    accepted(HandOver::parse(input)).or(accepted(pvh::describe(0, &reader)))
 }

@@ -3,7 +3,10 @@
 use crate::{Harness, accepted, messages, padded};
 use rayos_kernel::base::time::Instant;
 use rayos_kernel::base::virtual_processor::State;
+use rayos_kernel::limits::VOLUME_REQUEST_BLOCKS_MAX;
 use rayos_kernel::memory::guest::GuestMemory;
+use rayos_kernel::storage::volumes::{BLOCK_BYTES, VolumeId, VolumeOperation};
+use rayos_kernel::workloads::guests::devices::{disk::Disk, gpu::Gpu, virtio::Transport};
 use rayos_kernel::workloads::guests::records::{Outline, Records};
 use rayos_kernel::workloads::guests::{
     apic::Apic, devices::Devices, io_apic::IoApic, serial::Serial, settings::Settings,
@@ -16,6 +19,8 @@ pub const HARNESSES: &[(&str, Harness)] = &[
     ("virtio", virtio),
     ("chips", chips),
     ("saved-vm", saved_vm),
+    ("vm-disk", vm_disk),
+    ("vm-gpu", vm_gpu),
 ];
 
 /// The first message is the program's memory. The others are the index of a function, and its arguments.
@@ -72,6 +77,52 @@ fn virtio(input: &[u8]) -> Option<()> {
         devices.card.received = std::mem::take(&mut devices.card.sent);
     }
     has_sent.then_some(())
+}
+
+/// The input is the guest's memory, with the available ring at 0 and 8 descriptors at 0x20.
+fn vm_disk(input: &[u8]) -> Option<()> {
+    let (mut transport, mut memory) = (Transport::default(), GuestMemory::new(2 << 20).ok()?);
+    memory.write(0, input)?;
+    for (register, value) in [(0x38, 8), (0x80, 0x20), (0xa0, 0x1000), (0x44, 1)] {
+        transport.write(register, value);
+    }
+    let disk = Disk::new((VolumeId { slot: 0, id: 0 }, 64));
+    let mut buffer = vec![0; VOLUME_REQUEST_BLOCKS_MAX * BLOCK_BYTES];
+    for _ in 0..8 {
+        let Some(message) = transport.take(0, &memory) else {
+            break;
+        };
+        let (transfer, _) = disk.parse(&memory, &message)?;
+        let data = &mut buffer[..transfer.blocks as usize * BLOCK_BYTES];
+        match transfer.operation {
+            VolumeOperation::Read => assert_eq!(message.write(&mut memory, 0, data), data.len()),
+            _ => message.read_into(&memory, 16, data),
+        }
+        let room = message.room();
+        assert_eq!(message.write(&mut memory, room - 1, &[0]), 1);
+        transport.give_back(0, &mut memory, &[(message, room)]);
+    }
+    (transport.counts.requests > 0).then_some(())
+}
+
+/// A message is the type of a command, and what follows its header. Accepted if a line was painted.
+fn vm_gpu(input: &[u8]) -> Option<()> {
+    let (mut gpu, memory) = (Gpu::new((64, 8)), GuestMemory::new(2 << 20).ok()?);
+    let mut painted = None;
+    for message in messages(input).take(64) {
+        let words: Vec<_> = message
+            .chunks(4)
+            .map(padded)
+            .map(u32::from_le_bytes)
+            .collect();
+        let (command, arguments) = words.split_first()?;
+        accepted(gpu.execute(*command, arguments));
+        for line in std::mem::take(&mut gpu.changed) {
+            assert!(line < gpu.size.1);
+            painted = painted.or(gpu.read_line(&memory, line, &mut [0; 256]));
+        }
+    }
+    painted
 }
 
 /// Accepted if an interrupt was raised.

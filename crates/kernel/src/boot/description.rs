@@ -28,7 +28,7 @@ pub struct Description {
     pub acpi_root: Option<u64>,
     pub screen: Option<Screen>,
     /// What the boot loader hands over besides `rayos.cfg`.
-    pub hand_over: Option<HandOver>,
+    pub hand_over: Option<HandOver<'static>>,
     /// What should have had settings and had none or too many, and why.
     pub missing_config: Option<(&'static str, &'static str)>,
 }

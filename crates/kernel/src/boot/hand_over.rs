@@ -17,19 +17,19 @@ pub struct FinalEvents {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct HandOver {
+pub struct HandOver<'a> {
     /// Empty when there is none.
-    pub config: &'static [u8],
+    pub config: &'a [u8],
     /// Empty without a TPM.
-    pub log: &'static [u8],
+    pub log: &'a [u8],
     /// The firmware had no room for all events.
     pub is_log_full: bool,
     pub final_events: Option<FinalEvents>,
 }
 
-impl HandOver {
+impl<'a> HandOver<'a> {
     /// `None` when the bytes are not what the stage writes.
-    pub fn parse(bytes: &'static [u8]) -> Option<Self> {
+    pub fn parse(bytes: &'a [u8]) -> Option<Self> {
         let (content, trailer) = bytes.split_at_checked(bytes.len().checked_sub(TRAILER_BYTES)?)?;
         let words = trailer.strip_prefix(MAGIC)?;
         let word = |index: usize| {

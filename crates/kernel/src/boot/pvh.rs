@@ -14,8 +14,8 @@ const ENTRIES_MAX: usize = 256;
 
 /// Reads physical memory: bytes, or text up to its zero.
 pub struct Reader<'a> {
-    pub bytes: &'a dyn Fn(u64, usize) -> Option<&'static [u8]>,
-    pub text: &'a dyn Fn(u64, usize) -> Option<&'static str>,
+    pub bytes: &'a dyn Fn(u64, usize) -> Option<&'a [u8]>,
+    pub text: &'a dyn Fn(u64, usize) -> Option<&'a str>,
 }
 
 pub fn describe(start_info: u64, read: &Reader<'_>) -> Result<Description, BootError> {
@@ -59,10 +59,10 @@ pub fn describe(start_info: u64, read: &Reader<'_>) -> Result<Description, BootE
 
 /// The RAM disk, and what is wrong with it; QEMU's `-initrd` makes one module. It lies in
 /// memory that the kernel will take, so it is read before.
-fn first_module(
+fn first_module<'a>(
     info: &[u8],
-    read: &Reader<'_>,
-) -> Result<(Option<&'static [u8]>, Option<&'static str>), BootError> {
+    read: &Reader<'a>,
+) -> Result<(Option<&'a [u8]>, Option<&'static str>), BootError> {
     let count = (word(info, 8)? >> 32) as u32;
     if count == 0 {
         return Ok((None, None));

@@ -66,7 +66,7 @@ fn session(mut input: &[u8]) -> Option<()> {
         _ => [Role::NodeClient, Role::NodeServer],
     };
     if mode & 8 != 0 {
-        talk(&config, &roles, &[], true).expect("an undisturbed handshake succeeds");
+        assert!(talk(&config, &roles, &[], true).is_some());
     }
     talk(&config, &roles, input, mode & 3 != 3)
 }

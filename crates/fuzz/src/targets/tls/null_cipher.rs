@@ -13,7 +13,7 @@ struct Null;
 /// Keeps the number and the hash of `suite`, which must be the same in every call.
 pub fn replacing(suite: SupportedCipherSuite) -> SupportedCipherSuite {
     static SUITE: OnceLock<Tls13CipherSuite> = OnceLock::new();
-    let suite = suite.tls13().expect("there is only TLS 1.3");
+    let SupportedCipherSuite::Tls13(suite) = suite;
     SupportedCipherSuite::Tls13(SUITE.get_or_init(|| Tls13CipherSuite {
         common: CipherSuiteCommon { ..suite.common },
         aead_alg: &Null,

@@ -176,11 +176,7 @@ impl Disk {
     }
 
     /// What a message asks for; `None` for what this disk cannot do.
-    pub(super) fn parse(
-        &self,
-        memory: &GuestMemory,
-        message: &Message,
-    ) -> Option<(Transfer, Operation)> {
+    pub fn parse(&self, memory: &GuestMemory, message: &Message) -> Option<(Transfer, Operation)> {
         let header = u128::from_le_bytes(message.read(memory, 0, HEADER_BYTES).try_into().ok()?);
         let (room, sector) = (message.room().checked_sub(1)?, (header >> 64) as u64);
         let (operation, length) = match header as u32 {

@@ -74,7 +74,7 @@ impl Gpu {
     }
 
     /// Carries out a command; returns the kind of its answer.
-    pub(super) fn execute(&mut self, command: u32, words: &[u32]) -> Result<u32, u32> {
+    pub fn execute(&mut self, command: u32, words: &[u32]) -> Result<u32, u32> {
         match (command, words) {
             (DISPLAY_INFO, _) => return Ok(DISPLAYS),
             (CREATE, _) if self.pictures.len() >= PICTURES_MAX => return Err(NO_MEMORY),

@@ -1,0 +1,171 @@
+//! The drivers of AHCI, NVMe and USB on scripted devices. Accepted if a unit is driven at the end.
+
+use crate::messages;
+use rayos_kernel::base::{registers::Registers, time::Duration};
+use rayos_kernel::drivers::controller::{ControllerKind, Host, PAGE_BYTES};
+use rayos_kernel::drivers::{ahci, nvme, pci::config::SharedRegisters, usb};
+use rayos_kernel::memory::SharedMemory;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::task::{Context, Waker};
+
+/// Registers that ignore writes. Each returns its values in turn, and repeats the last.
+pub struct Script(usize, Mutex<BTreeMap<usize, Vec<u32>>>);
+
+impl Script {
+    pub fn registers(bytes: usize, values: &[(usize, u32)]) -> SharedRegisters {
+        let mut stacks = BTreeMap::<_, Vec<_>>::new();
+        for (offset, value) in values.iter().rev() {
+            stacks.entry(*offset).or_default().push(*value);
+        }
+        Arc::new(Self(bytes, stacks.into()))
+    }
+}
+
+impl Registers for Script {
+    fn bytes(&self) -> usize {
+        self.0
+    }
+
+    fn read_u8(&self, offset: usize) -> u8 {
+        self.read_u32(offset) as u8
+    }
+
+    fn read_u16(&self, offset: usize) -> u16 {
+        self.read_u32(offset) as u16
+    }
+
+    fn read_u32(&self, offset: usize) -> u32 {
+        match self
+            .1
+            .lock()
+            .unwrap_or_else(|it| it.into_inner())
+            .get_mut(&offset)
+        {
+            Some(stack) if stack.len() == 1 => stack[0],
+            stack => stack.and_then(Vec::pop).unwrap_or(0),
+        }
+    }
+
+    fn write_u8(&self, _: usize, _: u8) {}
+    fn write_u16(&self, _: usize, _: u16) {}
+    fn write_u32(&self, _: usize, _: u32) {}
+}
+
+/// Polls the driver around each message but the first. `device` gets the message and the driver's DMA allocations.
+fn drive(
+    kind: &ControllerKind,
+    registers: SharedRegisters,
+    input: &[u8],
+    mut device: impl FnMut(&[u8], &[SharedMemory]) -> Option<()>,
+) -> Option<()> {
+    let host = Host {
+        bars: vec![registers],
+        is_interrupted: true.into(),
+        ..Host::default()
+    };
+    let (mut task, mut context) = ((kind.run)(&host), Context::from_waker(Waker::noop()));
+    let mut poll = |_| {
+        host.now.update(|now| now + Duration::from_millis(20));
+        task.as_mut().poll(&mut context).is_pending().then_some(())
+    };
+    (0..16).try_for_each(&mut poll)?;
+    for message in messages(input).skip(1).take(128) {
+        device(message, &host.memory.borrow());
+        (0..16).try_for_each(&mut poll)?;
+    }
+    let units = host.units.borrow();
+    units
+        .iter()
+        .any(|it| it.view().state == "driven")
+        .then_some(())
+}
+
+/// The first message has registers: offset and value in big-endian order. The others are DMA writes: the index of an
+/// allocation, an offset in two bytes, and data.
+fn disk(kind: &ControllerKind, register_bytes: usize, input: &[u8]) -> Option<()> {
+    let parse = |&[high, low, value @ ..]: &[u8; 6]| {
+        (
+            u16::from_be_bytes([high, low]).into(),
+            u32::from_be_bytes(value),
+        )
+    };
+    let values: Vec<_> = messages(input)
+        .next()?
+        .as_chunks()
+        .0
+        .iter()
+        .take(256)
+        .map(parse)
+        .collect();
+    let registers = Script::registers(register_bytes, &values);
+    drive(kind, registers, input, |message, allocations| {
+        let (&[index, high, low], data) = message.split_first_chunk()?;
+        let memory = allocations.get(usize::from(index))?;
+        let at = usize::from(u16::from_be_bytes([high, low]));
+        (at + data.len() <= memory.bytes()).then(|| memory.write_bytes(at, data))
+    })
+}
+
+pub fn ahci(input: &[u8]) -> Option<()> {
+    disk(&ahci::KIND, 0x200, input)
+}
+
+pub fn nvme(input: &[u8]) -> Option<()> {
+    disk(&nvme::KIND, 0x2000, input)
+}
+
+/// An xHCI controller with one port. The first message is the port's speed. Each other completes a command, or else a
+/// transfer of the newest device that has one: completion code, slot or residue, and data.
+pub fn usb_device(input: &[u8]) -> Option<()> {
+    let port = u32::from(*input.first()?) << 10 | 3;
+    // Capabilities, the status before and after the start, the page size, and the port.
+    let values = [
+        (0, 0x20),
+        (4, 1 << 24 | 8),
+        (0x10, 1),
+        (0x24, 1),
+        (0x24, 1),
+        (0x24, 0),
+        (0x28, 1),
+        (0x420, port),
+    ];
+    let (registers, mut event) = (Script::registers(PAGE_BYTES, &values), 0);
+    drive(&usb::KIND, registers, input, |message, allocations| {
+        let (&[code, number], data) = message.split_first_chunk()?;
+        let ([page, events], devices) = allocations.split_first_chunk()?;
+        // The offsets of the rings are the driver's.
+        let pipes = devices
+            .iter()
+            .rev()
+            .flat_map(|it| [0x2000, 0x2400, 0x2800].map(|ring| (it, ring, 32)));
+        let (trb, kind) = std::iter::once((page, 0x800, 33))
+            .chain(pipes)
+            .find_map(|(memory, ring, kind)| Some((consume(memory, ring, data)?, kind)))?;
+        events.write_u64(event, trb);
+        events.write_bytes(event + 8, &[number, 0, 0, code, 1, kind << 2, 0, number]);
+        event += 16;
+        Some(())
+    })
+}
+
+/// Clears the TRBs of a ring and fills their buffer. Returns the address of the one that gets the event.
+fn consume(memory: &SharedMemory, ring: usize, data: &[u8]) -> Option<u64> {
+    const NORMAL: u16 = 1;
+    const SETUP: u16 = 2;
+    const DATA: u16 = 3;
+    let mut last = None;
+    for at in (ring..).step_by(16).take(63) {
+        let kind = memory.read_u16(at + 12) >> 10;
+        memory.write_u16(at + 12, 0);
+        if matches!(kind, NORMAL | DATA) {
+            let buffer = memory.read_u64(at) - memory.device_address();
+            let length = data.len().min(memory.read_u32(at + 8) as usize);
+            memory.write_bytes(buffer as usize, &data[..length]);
+        }
+        if !matches!(kind, 0 | SETUP | DATA) {
+            last = Some(memory.device_address() + at as u64);
+        }
+    }
+    last
+}

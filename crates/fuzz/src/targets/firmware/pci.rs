@@ -1,0 +1,78 @@
+//! PCI configuration space.
+
+use super::controllers::Script;
+use crate::{accepted, messages, padded};
+use rayos_kernel::base::time::Instant;
+use rayos_kernel::drivers::pci::messages::{Message, MessageTable, set_single};
+use rayos_kernel::drivers::pci::{
+    address::Address, assign, bars, capabilities::Capabilities, config::ConfigSpace, enumerate,
+    hot_plug::Slot,
+};
+use rayos_kernel::drivers::virtio::pci::PciTransport;
+use std::cell::Cell;
+use std::collections::BTreeMap;
+
+/// By function: the size masks of six BARs, then the registers. Only BARs are writable.
+struct Bus(BTreeMap<usize, Vec<Cell<u32>>>);
+
+impl ConfigSpace for Bus {
+    fn last_bus(&self) -> u8 {
+        u8::MAX
+    }
+
+    fn read_u32(&self, address: Address, offset: u8) -> u32 {
+        let words = self.0.get(&address.index());
+        words.map_or(u32::MAX, |it| {
+            it[bars::BARS + usize::from(offset / 4)].get()
+        })
+    }
+
+    fn write_u32(&self, address: Address, offset: u8, value: u32) {
+        if let index @ 4..10 = usize::from(offset / 4) {
+            let words = &self.0[&address.index()];
+            words[bars::BARS + index].update(|old| old & 15 | value & words[index - 4].get());
+        }
+    }
+
+    fn write_u16(&self, _: Address, _: u8, _: u16) {}
+}
+
+/// A message is the address of a function, in two bytes, and its words. Accepted if registers were mapped.
+pub fn bus(input: &[u8]) -> Option<()> {
+    let functions = messages(input).filter_map(<[u8]>::split_first_chunk);
+    let functions = functions.take(64).map(|(address, bytes)| {
+        let bytes = padded::<{ 4 * bars::BARS + 256 }>(bytes);
+        let words = bytes.chunks(4).map(padded).map(u32::from_le_bytes);
+        (
+            u16::from_be_bytes(*address).into(),
+            words.map(Cell::new).collect(),
+        )
+    });
+    let bus = &Bus(functions.collect());
+    let message = Message {
+        address: 0,
+        data: 0,
+        vector: 0,
+    };
+    let (mut windows, mut mapped) = (assign::Windows::new(), None);
+    let map = &mut |_, bytes| Ok(Script::registers(bytes, &[]));
+    enumerate::visit_all(bus, &mut |function| {
+        let capabilities = Capabilities::read(bus, &function);
+        set_single(bus, &function, &capabilities, &message);
+        let (placed, mut sized) = (bars::placed(bus, &function), bars::size(bus, &function));
+        assign::assign(bus, &function, &mut sized, &windows, &|_, _| None);
+        for bars in [placed, sized] {
+            let table = MessageTable::find(&function, &capabilities, &bars, map);
+            let virtio = PciTransport::find(&function, &capabilities, &bars, map);
+            mapped = mapped
+                .or(table.map(|it| it.switch(bus, true)))
+                .or(accepted(virtio));
+        }
+        if let Some(mut slot) = Slot::find(bus, &function, &capabilities) {
+            slot.enable_events(bus);
+            accepted(slot.look(bus, Instant::ZERO));
+            windows = assign::windows_of(bus, &function);
+        }
+    });
+    mapped
+}
