@@ -97,24 +97,48 @@ pub async fn ask(cx: &mut Cx, request: Vec<u8>) -> Result<Vec<u8>, Failure> {
 }
 
 /// Shows a reply as lines: one for each value in it.
-fn show(reply: &[u8], say: &mut dyn FnMut(&str)) -> Result<(), Failure> {
-    let text = String::from_utf8_lossy(reply);
-    // `SCAN` begins with where to go on.
-    let values = text.strip_prefix("*2\r\n$1\r\n0\r\n").unwrap_or(&text);
-    let mut lines = values.split("\r\n").filter(|line| !line.is_empty());
-    while let Some(line) = lines.next() {
-        let (kind, rest) = line.split_at(1);
-        match kind {
-            "-" => return Err(Failure::new(format_args!("{rest}"))),
-            "$" if rest == "-1" => return Err(NO_KEY.into()),
-            "$" => say(lines.next().unwrap_or_default()),
-            ":" if rest == "0" => return Err(NO_KEY.into()),
-            ":" => say("deleted"),
-            "*" => {}
-            _ => say(rest),
+fn show(mut reply: &[u8], say: &mut dyn FnMut(&str)) -> Result<(), Failure> {
+    // Only `SCAN` returns an array, and its first string is the cursor.
+    let mut is_cursor = reply.starts_with(b"*");
+    while let Some(end) = reply.iter().position(|it| *it == b'\n')
+        && let Some([kind, rest @ .., b'\r', _]) = reply.split_off(..=end)
+    {
+        match (kind, &*String::from_utf8_lossy(rest)) {
+            (b'-', error) => return Err(error.into()),
+            (b'$', "-1") | (b':', "0") => return Err(NO_KEY.into()),
+            (b'$', length) => {
+                let value = length
+                    .parse()
+                    .ok()
+                    .and_then(|it: usize| reply.split_off(..it));
+                let (value, _) = value.zip(reply.split_off(..2)).ok_or("malformed reply")?;
+                if !core::mem::take(&mut is_cursor) {
+                    say(&String::from_utf8_lossy(value));
+                }
+            }
+            (b':', _) => say("deleted"),
+            (b'*', _) => {}
+            (_, status) => say(status),
         }
     }
     Ok(())
 }
 
 pub const NO_KEY: &str = "there is no such key";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_value_may_contain_line_ends_and_a_cursor_is_not_a_key() {
+        for (reply, expected) in [
+            ("$5\r\na\r\né\r\n", &["a\r\né"][..]),
+            ("*2\r\n$2\r\n17\r\n*2\r\n$0\r\n\r\n$1\r\nb\r\n", &["", "b"]),
+        ] {
+            let mut lines = Vec::new();
+            show(reply.as_bytes(), &mut |it| lines.push(String::from(it))).unwrap();
+            assert_eq!(lines, expected);
+        }
+    }
+}
