@@ -7,7 +7,7 @@ use xtask::session::{Failure, Session};
 use xtask::workspace;
 
 /// The kernel's own code, as its symbols name it.
-const KERNEL_SOURCES: &str = "crates/kernel/src";
+const KERNEL_SOURCES: &str = "crates/";
 
 /// A line of the backtrace.
 #[derive(Clone, Debug, PartialEq, Eq)]

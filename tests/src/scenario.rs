@@ -64,7 +64,7 @@ impl Target for MachineTarget {
         })
     }
 
-    fn advance(&mut self, span: rayos_kernel::base::time::Duration) -> Result<(), String> {
+    fn advance(&mut self, span: rayos_base::time::Duration) -> Result<(), String> {
         self.wait(Duration::from_nanos(span.as_nanos()))
             .map_err(|error| format!("{error:#}"))
     }

@@ -1,5 +1,6 @@
 //! Builds the kernel for bare metal, if its sources have changed.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -22,17 +23,33 @@ pub const KERNEL_VARIABLE: &str = "RAYOS_KERNEL";
 /// The first build compiles the core library and every dependency, perhaps after fetching them, and beside the host's tests.
 const BUILD_WITHIN: Duration = Duration::from_secs(60 * 60);
 
-/// What the kernel is built from, relative to the root of the checkout.
-const SOURCES: &[&str] = &[
-    "Cargo.toml",
-    "Cargo.lock",
-    ".cargo",
-    "rust-toolchain.toml",
-    "crates/kernel",
-    "crates/ssh",
-    "crates/symbols",
-    "crates/tls",
-];
+/// Files outside its crates that the kernel depends on, relative to the root of the checkout.
+const SOURCES: &[&str] = &["Cargo.toml", "Cargo.lock", ".cargo", "rust-toolchain.toml"];
+
+/// The folders below `crates` that are compiled into the kernel.
+pub fn crates() -> BTreeSet<String> {
+    let (mut found, mut pending) = (BTreeSet::new(), vec!["kernel".to_string()]);
+    while let Some(name) = pending.pop() {
+        let path = workspace::root().join(format!("crates/{name}/Cargo.toml"));
+        if found.insert(name) {
+            let manifest = fs::read_to_string(path).unwrap_or_default();
+            let section = manifest
+                .lines()
+                .skip_while(|it| *it != "[dependencies]")
+                .skip(1)
+                .take_while(|it| !it.starts_with('['));
+            pending.extend(section.filter_map(|it| {
+                Some(
+                    it.strip_prefix("rayos-")?
+                        .split(['.', ' '])
+                        .next()?
+                        .to_string(),
+                )
+            }));
+        }
+    }
+    found
+}
 
 /// How the kernel is compiled; the names are those of cargo's profiles.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -164,7 +181,8 @@ fn run_cargo(build: Build, is_own: bool) -> anyhow::Result<()> {
     };
     if !is_own {
         let mut cargo = toolchain.cargo("clean");
-        cargo.args(["--quiet", "--package", "rayos-kernel"]);
+        cargo.arg("--quiet");
+        cargo.args(crates().iter().map(|it| format!("--package=rayos-{it}")));
         cargo.args(["--profile", build.name()]);
         progress::run("cleaning", &mut cargo, Deadline::after(BUILD_WITHIN))?;
     }
@@ -196,13 +214,15 @@ fn commit() -> Option<String> {
         output.status.success().then(|| text.trim().to_string())
     };
     let commit = git(&["rev-parse", "--short=12", "HEAD"])?;
-    let is_changed = !git(&["status", "--porcelain", "--", "crates/kernel"])?.is_empty();
+    let is_changed = !git(&["status", "--porcelain", "--", "crates"])?.is_empty();
     Some(commit + if is_changed { "+" } else { "" })
 }
 
 /// The fingerprints of everything that the kernel is built from.
 fn fingerprint_of_sources() -> String {
-    let sources = SOURCES.iter().map(|it| workspace::root().join(it));
+    let root = workspace::root();
+    let folders = crates().into_iter().map(|it| root.join("crates").join(it));
+    let sources = SOURCES.iter().map(|it| root.join(it)).chain(folders);
     let mut files: Vec<_> = sources.flat_map(|it| workspace::files_below(&it)).collect();
     files.sort();
     files.iter().map(|file| fingerprint(file)).collect()
@@ -251,6 +271,8 @@ mod tests {
         let sources = fingerprint_of_sources();
         for part in [
             "crates/kernel/src/lib.rs",
+            "crates/raft/src/lib.rs",
+            "crates/symbols/src/lib.rs",
             "Cargo.lock",
             ".cargo/config.toml",
         ] {

@@ -3,7 +3,7 @@
 extern crate alloc;
 
 #[allow(dead_code, reason = "the kernel uses the rest")]
-#[path = "../../kernel/src/memory/allocators/mod.rs"]
+#[path = "../../platform/src/memory/allocators/mod.rs"]
 mod allocators;
 
 use allocators::buddy::Buddy;

@@ -9,7 +9,7 @@
 //! - `@name` for a WebAssembly program of the simulator
 
 use crate::{SEPARATOR, Target, messages};
-use rayos_kernel::base::digest::parse_hex;
+use rayos_base::digest::parse_hex;
 
 pub struct Entry {
     pub is_accepted: bool,

@@ -4,24 +4,24 @@
 //! screen, and into memory where the next boot finds it. Nothing here allocates, waits for a
 //! lock or relies on what may be broken.
 
-use crate::arch::traps::TrapFrame;
-use crate::arch::vectors::{EXCEPTION_NAMES, PAGE_FAULT};
-use crate::arch::{apic, backtrace, clock, core_local, cpu};
-use crate::base::config::OnPanic;
-use crate::base::last_panic;
-use crate::base::log::Level;
-use crate::base::machine::DebugAction;
-use crate::base::symbols::{Location, Symbols};
-use crate::base::time::{Duration, Instant};
-use crate::base::trace::Kind;
 use crate::boot;
-use crate::drivers::{rtc, serial};
-use crate::memory::address_space::is_mapped;
-use crate::memory::{self, image, relic};
+use crate::config::OnPanic;
 use crate::sched::{self, ThreadId};
 use core::fmt::{self, Write};
 use core::panic::PanicInfo;
 use core::sync::atomic::{AtomicBool, AtomicUsize, Ordering::*};
+use rayos_base::last_panic;
+use rayos_base::log::Level;
+use rayos_base::machine::DebugAction;
+use rayos_base::symbols::{Location, Symbols};
+use rayos_base::time::{Duration, Instant};
+use rayos_base::trace::Kind;
+use rayos_drivers::{rtc, serial};
+use rayos_platform::arch::traps::TrapFrame;
+use rayos_platform::arch::vectors::{EXCEPTION_NAMES, PAGE_FAULT};
+use rayos_platform::arch::{apic, backtrace, clock, core_local, cpu};
+use rayos_platform::memory::address_space::is_mapped;
+use rayos_platform::memory::{self, image, relic};
 
 /// Tells a program on the serial line that a report starts.
 const CANCEL: &[u8] = &[0x18];

@@ -4,19 +4,19 @@
 //! knows no subsystem by name. Bare metal implements `Machine` with drivers, the simulator
 //! with a seeded world.
 
-use crate::base::asker::Asker;
-use crate::base::config::ShellMode;
-use crate::base::console::Console;
-use crate::base::subject::Subject;
-use crate::base::time::{Duration, Instant};
-use crate::base::trace::Kind;
-use crate::limits::CONSOLES_MAX;
-use crate::roster::ROSTER;
+use crate::config::ShellMode;
+use crate::registry::ROSTER;
 use crate::shell::session::{RemoteSession, Session};
 use crate::subsystem::{Around, Lender, Machine, PhaseView};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use core::any::{Any, type_name};
+use rayos_base::asker::Asker;
+use rayos_base::console::Console;
+use rayos_base::limits::CONSOLES_MAX;
+use rayos_base::subject::Subject;
+use rayos_base::time::{Duration, Instant};
+use rayos_base::trace::Kind;
 
 /// The phases of a tick with what each may take.
 const PHASES: [(&str, Duration); 4] = [

@@ -1,32 +1,31 @@
 //! RayOS: the kernel as a library, for bare metal and for the host.
 #![cfg_attr(target_os = "none", no_std)]
+#![forbid(unsafe_code)]
 
 extern crate alloc;
+#[macro_use]
+extern crate rayos_base;
 
-#[macro_use]
-pub mod limits;
-#[macro_use]
-pub mod base;
 pub mod api;
-pub mod arch;
 pub mod boot;
 pub mod certificates;
+pub mod clients;
 pub mod cluster;
-pub mod drivers;
+pub mod config;
 #[cfg(target_os = "none")]
 pub mod failure;
 pub mod foresight;
+pub mod handlers;
 pub mod kernel;
-pub mod memory;
 pub mod mesh;
 pub mod net;
 pub mod observe;
-pub mod outbound;
-pub mod resilience;
-pub mod roster;
+pub mod persist;
+pub mod registry;
 pub mod sched;
 pub mod security;
 pub mod shell;
 pub mod storage;
 pub mod subsystem;
+pub mod update;
 pub mod workloads;

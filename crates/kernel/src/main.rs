@@ -3,7 +3,8 @@
 
 #[cfg(target_os = "none")]
 mod metal {
-    use rayos_kernel::{boot, failure, pvh_entry};
+    use rayos_kernel::{boot, failure};
+    use rayos_platform::pvh_entry;
 
     pvh_entry!(boot::from_pvh);
     bootloader_api::entry_point!(boot::from_loader, config = &boot::loader::CONFIG);

@@ -2,10 +2,10 @@
 
 use crate::World;
 use crate::framed::{Answer, Decoder, Event};
-use rayos_kernel::base::file_sink::FileSink;
-use rayos_kernel::base::time::Duration;
+use rayos_base::file_sink::FileSink;
+use rayos_base::time::Duration;
+use rayos_fat::files::{Act, Wish};
 use rayos_kernel::storage::Storage;
-use rayos_kernel::storage::files::{Act, Wish};
 
 /// Commands that wait for others end by then, well or not.
 const ANSWER_WITHIN: Duration = Duration::from_secs(60);

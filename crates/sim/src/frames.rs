@@ -3,8 +3,8 @@
 //! A frame's memory is static, so it is never given back to the host. A pool that
 //! all worlds share keeps thousands of them from eating it.
 
-use rayos_kernel::base::buffer::Buffer;
-use rayos_kernel::base::network_port::{FRAME_START, Frame};
+use rayos_base::buffer::Buffer;
+use rayos_base::network_port::{FRAME_START, Frame};
 use std::sync::{Mutex, PoisonError};
 
 /// What a frame of the usual size takes, and one that is to be cut apart.

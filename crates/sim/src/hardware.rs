@@ -1,10 +1,10 @@
 //! The condition of a simulated machine's hardware, as far as a drill sets it.
 
-use rayos_kernel::base::sensors::Sensors;
-use rayos_kernel::base::time::Instant;
-use rayos_kernel::drivers::devices::ResetError;
-use rayos_kernel::drivers::devices::view::{DeviceView, DevicesView};
-use rayos_kernel::drivers::pci::address::Address;
+use rayos_base::sensors::Sensors;
+use rayos_base::time::Instant;
+use rayos_drivers::devices::ResetError;
+use rayos_drivers::devices::view::{DeviceView, DevicesView};
+use rayos_drivers::pci::address::Address;
 
 #[derive(Default)]
 pub struct Hardware {

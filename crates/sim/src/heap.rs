@@ -3,7 +3,7 @@
 //! An allocation over the limit fails as it does on a real machine: `try_reserve` returns an error, and any other
 //! allocation aborts the process.
 
-use rayos_kernel::base::prng::Prng;
+use rayos_base::prng::Prng;
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::backtrace::Backtrace;
 use std::cell::Cell;
@@ -34,7 +34,7 @@ struct Counters {
 
 impl Default for Heap {
     fn default() -> Self {
-        rayos_kernel::base::heap::register(|| {
+        rayos_base::heap::register(|| {
             CURRENT
                 .get()
                 .and_then(Self::available_bytes)

@@ -1,7 +1,7 @@
 //! Hosts that are no kernels and live beside the kernels of a world.
 
 use crate::world::World;
-use rayos_kernel::base::time::{Duration, Instant};
+use rayos_base::time::{Duration, Instant};
 
 pub trait Host {
     /// Takes what has arrived and does what is due.

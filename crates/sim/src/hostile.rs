@@ -1,7 +1,7 @@
 //! Programs that cause every trap and run into every limit, for both engines.
 
 use crate::programs;
-use rayos_kernel::base::prng::Prng;
+use rayos_base::prng::Prng;
 
 /// What they are run with.
 pub const OPTIONS: &str = "--memory 1M";

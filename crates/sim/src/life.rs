@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use rayos_kernel::base::prng::Prng;
+use rayos_base::prng::Prng;
 
 /// The volume for objects, which whoever makes the disk makes as well.
 pub const VOLUME: &str = "things";

@@ -7,37 +7,36 @@ use crate::segment::{Segment, SegmentPort};
 use crate::tpm::{SimTpm, TpmSettings};
 use crate::wire::Wire;
 use crate::workers::Workers;
-use rayos_kernel::arch::view::{CoreView, CpuView, FeatureView, InterruptView, InterruptsView};
-use rayos_kernel::base::boot_inputs::{BootInputs, Measured};
-use rayos_kernel::base::buffer::Buffer;
-use rayos_kernel::base::config::Config;
-use rayos_kernel::base::console::Console;
-use rayos_kernel::base::crash_guard::CrashGuard;
-use rayos_kernel::base::csprng::Seed;
-use rayos_kernel::base::disk::Disk;
-use rayos_kernel::base::entropy::SeedSource;
-use rayos_kernel::base::fixed::{Full, Text, Vec as FixedVec};
-use rayos_kernel::base::job::{EndedJob, Job};
-use rayos_kernel::base::log::Log;
-use rayos_kernel::base::machine::{
-    BootView, DebugAction, PowerAction, SelfTest, SelfTestError, SelfTestView,
-};
-use rayos_kernel::base::network_port::NetworkPort;
-use rayos_kernel::base::prng::Prng;
-use rayos_kernel::base::sensors::Sensors;
-use rayos_kernel::base::time::{Clock, Duration, Instant};
-use rayos_kernel::base::token::{self, Token};
-use rayos_kernel::base::tpm::TpmPort;
-use rayos_kernel::base::trace::Trace;
-use rayos_kernel::base::wall_time::WallTime;
-use rayos_kernel::drivers::devices::ResetError;
-use rayos_kernel::drivers::devices::view::DevicesView;
-use rayos_kernel::drivers::pci::address::Address;
-use rayos_kernel::drivers::tpm::shut_down;
-use rayos_kernel::limits::STACK_BYTES;
-use rayos_kernel::memory::view::{MappingView, MemoryView, RangeView};
+use rayos_base::boot_inputs::{BootInputs, Measured};
+use rayos_base::buffer::Buffer;
+use rayos_base::console::Console;
+use rayos_base::crash_guard::CrashGuard;
+use rayos_base::csprng::Seed;
+use rayos_base::disk::Disk;
+use rayos_base::entropy::SeedSource;
+use rayos_base::fixed::{Full, Text, Vec as FixedVec};
+use rayos_base::job::{EndedJob, Job};
+use rayos_base::limits::STACK_BYTES;
+use rayos_base::log::Log;
+use rayos_base::machine::{DebugAction, PowerAction, SelfTest, SelfTestError, SelfTestView};
+use rayos_base::network_port::NetworkPort;
+use rayos_base::prng::Prng;
+use rayos_base::sensors::Sensors;
+use rayos_base::time::{Clock, Duration, Instant};
+use rayos_base::token::{self, Token};
+use rayos_base::tpm::TpmPort;
+use rayos_base::trace::Trace;
+use rayos_base::wall_time::WallTime;
+use rayos_drivers::devices::ResetError;
+use rayos_drivers::devices::view::DevicesView;
+use rayos_drivers::pci::address::Address;
+use rayos_kernel::config::BootView;
+use rayos_kernel::config::Config;
 use rayos_kernel::sched::view::{ThreadView, ThreadsView};
 use rayos_kernel::subsystem::Machine;
+use rayos_platform::arch::view::{CoreView, CpuView, FeatureView, InterruptView, InterruptsView};
+use rayos_platform::memory::view::{MappingView, MemoryView, RangeView};
+use rayos_tpm::shut_down;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
@@ -233,7 +232,7 @@ fn missing(settings: &Settings) -> FixedVec<(&'static str, &'static str), 16> {
     }
     for lack in lacks {
         let kept = missing.push(lack).is_ok();
-        rayos_kernel::invariant!(kept, "a simulated machine lacks too much");
+        rayos_base::invariant!(kept, "a simulated machine lacks too much");
     }
     missing
 }

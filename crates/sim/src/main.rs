@@ -1,8 +1,8 @@
 //! `cargo xtask sim`: what is asked of simulated worlds from the command line.
 
-use rayos_kernel::base::report::Report;
-use rayos_kernel::shell::render::{Face, Rendering};
-use rayos_kernel::storage::io::schedulers::Policy;
+use rayos_base::report::Report;
+use rayos_block::schedulers::Policy;
+use rayos_editor::render::{Face, Rendering};
 use rayos_sim::schedulers::{self, Workload};
 use rayos_sim::{drill, operations};
 use std::io::{self, Write};

@@ -1,7 +1,7 @@
 //! What a network card does to frames on their way out: checksums, and cutting of segments.
 
-use rayos_kernel::base::network_port::Offload;
-use rayos_kernel::net::checksum::{Sum, checksum};
+use rayos_base::network_port::Offload;
+use rayos_socket::checksum::{Sum, checksum};
 
 const ETHERNET_HEADER_BYTES: usize = 14;
 const FIN_AND_PUSH: u8 = 0b0000_1001;

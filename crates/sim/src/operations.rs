@@ -1,7 +1,7 @@
 //! What the kernel's fast paths take on the processor of this host, without an emulator between them.
 
-use rayos_kernel::base::report::Report;
-use rayos_kernel::base::time::{Duration, Instant};
+use rayos_base::report::Report;
+use rayos_base::time::{Duration, Instant};
 use rayos_kernel::observe::optimize::Results;
 
 pub fn measure() -> Report {

@@ -3,9 +3,9 @@
 //! No placement can need fewer nodes than the sums of CPU and memory do, so the ratio to that bound is at most the ratio
 //! to the optimum.
 
-use rayos_kernel::base::prng::Prng;
-use rayos_kernel::base::report::{Report, Value};
-use rayos_kernel::base::time::Duration;
+use rayos_base::prng::Prng;
+use rayos_base::report::{Report, Value};
+use rayos_base::time::Duration;
 use rayos_kernel::workloads::schedule::REPLICAS_MAX;
 use rayos_kernel::workloads::schedule::placement::Request;
 use rayos_kernel::workloads::schedule::state::{

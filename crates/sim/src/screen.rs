@@ -2,7 +2,7 @@
 //!
 //! It knows the sequences that the shell uses, and shows what it does not know as it is.
 
-use rayos_kernel::base::width::char_cells;
+use rayos_base::width::char_cells;
 
 const ESCAPE: char = '\x1b';
 

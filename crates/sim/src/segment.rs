@@ -3,11 +3,9 @@
 use crate::frames;
 use crate::heap::uncharged;
 use crate::offload;
-use rayos_kernel::base::network_port::{
-    Checksums, Frame, NetworkPort, Offload, PortCounters, PortFacts,
-};
-use rayos_kernel::base::prng::Prng;
-use rayos_kernel::base::time::{Duration, Instant};
+use rayos_base::network_port::{Checksums, Frame, NetworkPort, Offload, PortCounters, PortFacts};
+use rayos_base::prng::Prng;
+use rayos_base::time::{Duration, Instant};
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 

@@ -1,9 +1,9 @@
 //! A simulated serial line and whoever is at its other end.
 
-use rayos_kernel::base::console::{Console, ConsoleView, LOST};
-use rayos_kernel::base::prng::Prng;
-use rayos_kernel::base::time::{Duration, Instant};
-use rayos_kernel::limits::SERIAL_TRANSMIT_BYTES;
+use rayos_base::console::{Console, ConsoleView, LOST};
+use rayos_base::limits::SERIAL_TRANSMIT_BYTES;
+use rayos_base::prng::Prng;
+use rayos_base::time::{Duration, Instant};
 use std::collections::VecDeque;
 
 /// Rows of a console that knows its columns, unless a test says otherwise: no answer is longer.

@@ -1,9 +1,9 @@
 //! Cores for jobs: a job's result is there once its cost has passed.
 
-use rayos_kernel::base::fixed::Full;
-use rayos_kernel::base::job::{EndedJob, Job, JobQueue};
-use rayos_kernel::base::tenant::Tenant;
-use rayos_kernel::base::time::Instant;
+use rayos_base::fixed::Full;
+use rayos_base::job::{EndedJob, Job, JobQueue};
+use rayos_base::tenant::Tenant;
+use rayos_base::time::Instant;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 pub struct Workers {

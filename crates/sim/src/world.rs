@@ -3,7 +3,7 @@
 use crate::disk::SimDisk;
 use crate::machine::{Settings, SimMachine};
 use crate::wire::Wire;
-use rayos_kernel::base::time::{Duration, Instant};
+use rayos_base::time::{Duration, Instant};
 use rayos_kernel::kernel::Kernel;
 use rayos_kernel::subsystem::Machine;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};

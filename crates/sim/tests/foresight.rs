@@ -1,7 +1,7 @@
 //! Forecasts, warnings and recovery in whole kernels.
 
-use rayos_kernel::base::machine::PowerAction;
-use rayos_kernel::base::time::Duration;
+use rayos_base::machine::PowerAction;
+use rayos_base::time::Duration;
 use rayos_kernel::foresight::health::signals::Signal;
 use rayos_kernel::workloads::containers::Containers;
 use rayos_kernel::workloads::schedule::gauge::Gauge;

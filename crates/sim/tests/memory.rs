@@ -4,9 +4,9 @@
 //! `RUST_BACKTRACE=1` shows where it was made.
 
 use crate::cluster::s3::{Key, signed_head};
-use rayos_kernel::base::prng::Prng;
-use rayos_kernel::base::seeds::seeds;
-use rayos_kernel::base::time::Duration;
+use rayos_base::prng::Prng;
+use rayos_base::seeds::seeds;
+use rayos_base::time::Duration;
 use rayos_sim::peer::Peer;
 use rayos_sim::segment::Segment;
 use rayos_sim::{DiskSettings, Heap, Host, Settings, World, programs};

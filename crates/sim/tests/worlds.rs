@@ -1,6 +1,6 @@
 //! Several machines in one world, and lines that lose what they carry.
 
-use rayos_kernel::base::time::Duration;
+use rayos_base::time::Duration;
 use rayos_sim::{Settings, World};
 
 fn three_machines() -> World {

@@ -2,6 +2,8 @@
 //!
 //! A connection needs its `Config` only for the handshake, so replacing it breaks no connection.
 
+pub use rayos_socket::stream::Alpn;
+
 use crate::cache::Cache;
 use crate::resolver::Resolver;
 use crate::resumption::{TicketKey, Tickets, TicketsOf};
@@ -17,19 +19,6 @@ use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{ResolvesServerCert, UnbufferedServerConnection, WebPkiClientVerifier};
 use rustls::sign::SingleCertAndKey;
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
-
-/// The application protocols that one side offers (RFC 7301).
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub enum Alpn {
-    #[default]
-    None,
-    Http1,
-    Http2,
-    /// HTTP/2, or else HTTP/1.
-    Http,
-    /// Only over QUIC.
-    Http3,
-}
 
 /// Our side of a connection.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -118,13 +107,13 @@ impl Config {
     pub fn begin(&self, role: &Role, peer: SocketAddr) -> Result<Connection, TlsError> {
         let accept = |config: &ServerConfig, alpn: Alpn| {
             let mut config = config.clone();
-            config.alpn_protocols = alpn.names();
+            config.alpn_protocols = alpn.names().iter().map(|&it| it.into()).collect();
             Ok(UnbufferedServerConnection::new(Arc::new(config))?.into())
         };
         let connect = |(config, tickets): &(ClientConfig, Arc<Tickets>), name: &str, alpn: Alpn| {
             let name = ServerName::try_from(name).map_err(|_| TlsError::WrongName)?;
             let mut config = config.clone();
-            config.alpn_protocols = alpn.names();
+            config.alpn_protocols = alpn.names().iter().map(|&it| it.into()).collect();
             config.resumption = Resumption::store(Arc::new(TicketsOf(peer, tickets.clone())));
             Ok(UnbufferedClientConnection::new(Arc::new(config), name.to_owned())?.into())
         };
@@ -152,17 +141,4 @@ fn server(
     config.ticketer = Arc::new(TicketKey::new(provider.random));
     config.send_tls13_tickets = 1;
     Ok(config)
-}
-
-impl Alpn {
-    fn names(self) -> Vec<Vec<u8>> {
-        let names: &[&str] = match self {
-            Self::None => &[],
-            Self::Http1 => &["http/1.1", "http/1.0"],
-            Self::Http2 => &["h2"],
-            Self::Http3 => &["h3"],
-            Self::Http => &["h2", "http/1.1", "http/1.0"],
-        };
-        names.iter().map(|name| name.as_bytes().to_vec()).collect()
-    }
 }

@@ -5,9 +5,9 @@ use std::net::{IpAddr, Ipv4Addr, Shutdown, SocketAddr, SocketAddrV4, TcpStream, 
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use rayos_kernel::base::service::Service;
-use rayos_kernel::net::checksum::checksum;
+use rayos_kernel::config::service::Service;
 use rayos_kernel::net::services::{Pattern, StreamSum};
+use rayos_socket::checksum::checksum;
 use rustix::io::Errno;
 use rustix::net::{AddressFamily, SocketType, ipproto};
 

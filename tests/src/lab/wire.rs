@@ -12,7 +12,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use rayos_kernel::base::prng::Prng;
+use rayos_base::prng::Prng;
 use xtask::qemu::devices::{Backend, Device, HARDWARE_ADDRESS};
 
 /// The largest frame that either side makes.

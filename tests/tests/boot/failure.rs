@@ -41,7 +41,7 @@ fn is_worth_reading(report: &PanicReport) -> anyhow::Result<()> {
     for frame in &frames {
         let function = frame.function.as_deref().unwrap_or_default();
         // Assembly has names and no lines.
-        let is_placed = frame.source.is_some() || function.starts_with("rayos_kernel::arch::");
+        let is_placed = frame.source.is_some() || function.starts_with("rayos_platform::arch::");
         ensure!(
             !function.is_empty() && is_placed,
             "{:#x} has no name or no place:\n{}",

@@ -117,7 +117,7 @@ mod interop {
     use std::process::Command;
 
     use anyhow::ensure;
-    use rayos_kernel::storage::layout::Layout;
+    use rayos_partition::Layout;
     use rayos_tests::form;
     use xtask::deadline::Deadline;
     use xtask::guest::{self, System};

@@ -5,8 +5,8 @@ use std::fs;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use rayos_kernel::cluster::bft::{Lie, Sizes};
 use rayos_kernel::cluster::notary::Document;
+use rayos_pbft::{Lie, Sizes};
 use rayos_tests::report::Report;
 use rayos_tests::{form, poll, xtask_binary};
 use xtask::cluster::{Cluster, Plan};

@@ -9,7 +9,7 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::anyhow;
-use rayos_kernel::base::prng::Prng;
+use rayos_base::prng::Prng;
 use rayos_sim::transactions::{Connection, Reply, Workload};
 use rayos_tests::{form, poll};
 use xtask::cluster::{Cluster, Plan};

@@ -207,7 +207,7 @@ fn every_card_carries_streams_and_survives_a_reset_and_unplugging_under_load() {
         expect(&mut guest, "device list", "eth0")?;
         guest.expect_reachable(&lab, ADDRESS)?;
         let mut bytes = vec![0; 100_000];
-        rayos_kernel::base::prng::Prng::new(1).fill(&mut bytes);
+        rayos_base::prng::Prng::new(1).fill(&mut bytes);
         // Often enough for every ring to wrap.
         (0..40).try_for_each(|_| host::echo(&lab, ADDRESS, &bytes))?;
         let card = address_of(&mut guest, "name", "eth0")?;

@@ -8,8 +8,8 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use rayos_kernel::base::prng::Prng;
-use rayos_kernel::net::checksum::Sum;
+use rayos_base::prng::Prng;
+use rayos_socket::checksum::Sum;
 use rayos_tests::lab::guest::Guest;
 use rayos_tests::lab::{BRIDGE, GUEST, HOST, Lab, PREFIX};
 use rayos_tests::report::Report;

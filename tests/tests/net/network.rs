@@ -5,7 +5,7 @@ use std::net::{IpAddr, Shutdown};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use rayos_kernel::base::prng::Prng;
+use rayos_base::prng::Prng;
 use rayos_tests::form;
 use rayos_tests::lab::dhcp_server::DhcpServer;
 use rayos_tests::lab::guest::Guest;

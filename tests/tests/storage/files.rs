@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use rayos_kernel::base::digest::{Hex, sha256};
-use rayos_kernel::base::prng::Prng;
+use rayos_base::digest::{Hex, sha256};
+use rayos_base::prng::Prng;
 use rayos_tests::lab::guest::Guest;
 use rayos_tests::poll;
 use xtask::qemu::devices::{Backend, Device, HARDWARE_ADDRESS, Role};

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
-use rayos_kernel::base::prng::Prng;
+use rayos_base::prng::Prng;
 use rayos_sim::life::{Act, State, VOLUME};
 use rayos_tests::cut_state::read;
 use rayos_tests::form;

@@ -8,8 +8,8 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use rayos_kernel::base::config::Config;
-use rayos_kernel::base::trace::Kind;
+use rayos_base::trace::Kind;
+use rayos_kernel::config::Config;
 use rayos_sim::scenario::{Scenario, SimTarget};
 use rayos_tests::book::{self, Block, Document};
 use rayos_tests::xtask_binary;
@@ -259,12 +259,17 @@ fn rows(document: &Document, heading: &str) -> Vec<Vec<String>> {
 fn the_list_of_dependencies_is_the_one_of_cargo() {
     let page = Document::read("docs/dependencies.md");
     let mut problems = Vec::new();
-    let folders = "crates/kernel crates/allocators crates/compiler crates/guest crates/image crates/sim \
+    let folders = ". crates/allocators crates/compiler crates/guest crates/image crates/sim \
         crates/fuzz crates/symbols crates/tls xtask xtask/lint xtask/verify tests";
     for folder in folders.split(' ') {
         let manifest = std::fs::read_to_string(workspace::root().join(folder).join("Cargo.toml"));
         let used = external_crates(&manifest.unwrap());
-        let rows = rows(&page, &format!("## {folder}"));
+        let title = if folder == "." {
+            "The kernel and its engines"
+        } else {
+            folder
+        };
+        let rows = rows(&page, &format!("## {title}"));
         let listed: BTreeSet<String> = rows.iter().map(|row| row[0].clone()).collect();
         for name in used.symmetric_difference(&listed) {
             let place = match used.contains(name) {
@@ -293,6 +298,7 @@ fn external_crates(manifest: &str) -> BTreeSet<String> {
             && is_inside
             && !line.starts_with('#')
             && !rest.contains("path =")
+            && !name.ends_with(".workspace")
         {
             names.insert(name.trim().to_string());
         }
@@ -304,7 +310,7 @@ fn external_crates(manifest: &str) -> BTreeSet<String> {
 fn the_settings_are_those_of_the_parser() {
     let page = Document::read("docs/configuration.md");
     let rows = rows(&page, "# Configuration");
-    let parser = Document::read("crates/kernel/src/base/config.rs").text;
+    let parser = Document::read("crates/kernel/src/config/mod.rs").text;
     let arms = parser
         .lines()
         .filter_map(|line| line.trim().strip_prefix('"')?.split_once("\" => "))

@@ -11,8 +11,12 @@ const WORDS_MIN: usize = 3;
 
 pub fn check(tree: &Tree) -> anyhow::Result<Vec<Finding>> {
     let mut findings = Vec::new();
+    let folders: Vec<_> = xtask::kernel::crates()
+        .iter()
+        .map(|it| format!("crates/{it}/src/"))
+        .collect();
     for source in &tree.sources {
-        if source.kernel_path().is_none() {
+        if !source.is_rust() || !folders.iter().any(|it| source.path.starts_with(it)) {
             continue;
         }
         let first = source.line(1);

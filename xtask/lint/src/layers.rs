@@ -10,17 +10,18 @@ use super::tokens::{Kind, Token, matches_at};
 pub const NAME: &str = "layers";
 
 /// The floors of `crates/kernel/src`, lowest first; `docs/architecture.md` draws the same.
-const FLOORS: [Floor; 12] = [
-    Floor::open("0", &["base", "limits"]),
-    Floor::closed("1", &["arch", "memory"]),
-    Floor::closed("2", &["sched", "drivers"]),
-    Floor::closed("2b", &["subsystem"]),
+const FLOORS: [Floor; 10] = [
+    Floor::closed("1", &["config", "sched", "handlers"]),
+    Floor::closed("2", &["subsystem"]),
     Floor::closed("3", &["net", "storage", "security"]),
-    Floor::closed("4", &["outbound", "cluster"]),
-    Floor::closed("5", &["workloads", "mesh", "resilience", "certificates"]),
+    Floor::closed("4", &["clients", "cluster"]),
+    Floor::closed(
+        "5",
+        &["workloads", "mesh", "persist", "update", "certificates"],
+    ),
     Floor::closed("6", &["observe", "foresight"]),
     Floor::closed("7", &["api"]),
-    Floor::closed("7b", &["roster"]),
+    Floor::closed("7b", &["registry"]),
     Floor::closed("7c", &["shell"]),
     Floor::open("8", &["kernel", "boot", "failure", "main", "lib"]),
 ];
@@ -30,7 +31,7 @@ struct Floor {
     /// As `docs/architecture.md` counts them.
     name: &'static str,
     modules: &'static [&'static str],
-    /// Whether its modules may use each other: only the ground and the roof.
+    /// Whether its modules may use each other: only on the top layer.
     is_open: bool,
 }
 
@@ -199,15 +200,15 @@ mod tests {
 
     #[test]
     fn lower_floors_and_the_own_folder_may_be_used() {
-        let scheduler = "use crate::arch::cpu;\nuse crate::base::{fixed::{Ring, Full}, time};\nuse super::queue::Queue;\n\
-                         fn f() { crate::sched::queue::run(); crate::invariant!(true); }\n";
+        let net = "use crate::{config::Config, sched::{jobs, park}};\nuse super::ip::Header;\n\
+                   fn f() { crate::net::ip::run(); crate::actions!(); }\n";
         let boot = "use crate::kernel::Kernel;\nuse rayos_kernel::shell;\n";
-        let ring = "use crate::limits::TRACE_EVENTS_MAX;\nmacro_rules! invariant { () => {} }\n";
+        let macros = "macro_rules! actions { () => {} }\n";
         assert_eq!(
             found(&[
-                ("crates/kernel/src/sched/run.rs", scheduler),
+                ("crates/kernel/src/net/run.rs", net),
                 ("crates/kernel/src/boot.rs", boot),
-                ("crates/kernel/src/base/trace.rs", ring),
+                ("crates/kernel/src/subsystem/command.rs", macros),
             ]),
             [""; 0]
         );
@@ -217,7 +218,7 @@ mod tests {
     fn a_higher_floor_is_out_of_reach_however_it_is_written() {
         for text in [
             "use crate::shell::Session;",
-            "use crate::{base::time, shell::{self, Session}};",
+            "use crate::{config::Config, shell::{self, Session}};",
             "fn f() { crate::shell::run() }",
             "use super::super::shell::Session;",
             "mod inner { use super::super::super::shell::Session; }",
@@ -236,13 +237,13 @@ mod tests {
     #[test]
     fn a_neighbour_on_the_same_floor_is_out_of_reach() {
         let findings = found(&[(
-            "crates/kernel/src/memory/heap.rs",
-            "\nuse crate::arch::cpu;",
+            "crates/kernel/src/handlers/mod.rs",
+            "\nuse crate::sched::park;",
         )]);
         assert_eq!(
             findings,
             [
-                "crates/kernel/src/memory/heap.rs:2: layers: `memory` uses `arch` on its own layer 1; \
+                "crates/kernel/src/handlers/mod.rs:2: layers: `handlers` uses `sched` on its own layer 1; \
               move what both need to a lower layer, or have a higher one pass it in"
             ]
         );
@@ -252,7 +253,7 @@ mod tests {
     fn comments_and_strings_are_not_read() {
         let text =
             "//! See crate::shell.\n// use crate::shell;\nconst A: &str = \"crate::shell\";\n";
-        assert_eq!(found(&[("crates/kernel/src/base/a.rs", text)]), [""; 0]);
+        assert_eq!(found(&[("crates/kernel/src/net/a.rs", text)]), [""; 0]);
     }
 
     #[test]

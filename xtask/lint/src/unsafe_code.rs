@@ -1,4 +1,4 @@
-//! Rule `unsafe`: unsafe code only in `arch/` and `memory/`, and always with a reason.
+//! Rule `unsafe`: unsafe code only in the platform crate, and always with a reason.
 
 use super::finding::Finding;
 use super::source::{Source, Tree};
@@ -7,12 +7,11 @@ use super::tokens::{Kind, Token, matches_at};
 pub const NAME: &str = "unsafe";
 
 /// The only folders with unsafe code; the compiler has to promise its library what the kernel checks.
-const FOLDERS: [&str; 6] = [
+const FOLDERS: [&str; 5] = [
     "crates/allocators/src/",
     "crates/compiler/src/",
     "crates/guest/src/arch.rs",
-    "crates/kernel/src/arch/",
-    "crates/kernel/src/memory/",
+    "crates/platform/src/",
     "crates/sim/src/heap.rs",
 ];
 
@@ -29,7 +28,7 @@ pub fn check(tree: &Tree) -> anyhow::Result<Vec<Finding>> {
             };
             if !is_allowed {
                 findings.push(finding(
-                    "unsafe code outside of crates/kernel/src/arch and memory",
+                    "unsafe code outside of crates/platform",
                     "wrap it in a safe function there",
                 ));
             } else if let Some((what, reason)) = owed_reason(&source.tokens, at)
@@ -184,7 +183,7 @@ mod tests {
         findings(check(&tree(&[(path, text)])))
     }
 
-    const ARCH: &str = "crates/kernel/src/arch/port.rs";
+    const ARCH: &str = "crates/platform/src/arch/port.rs";
 
     #[test]
     fn unsafe_code_elsewhere_is_found_whatever_it_is() {

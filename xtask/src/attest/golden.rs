@@ -226,7 +226,7 @@ pub fn write(golden: &Golden, directory: &Path) -> anyhow::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rayos_kernel::base::token;
+    use rayos_base::token;
 
     #[test]
     fn secrets_are_hidden_as_the_kernel_hides_them() {

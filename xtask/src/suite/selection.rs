@@ -8,51 +8,68 @@ use std::path::Path;
 use anyhow::bail;
 
 use crate::outcome::Unusable;
-use crate::workspace;
+use crate::{kernel, workspace};
 
 /// The package whose tests boot machines.
 pub const MACHINE_TESTS: &str = "rayos-tests";
 
-/// The packages that have tests, and their directories with Rust sources.
-const PACKAGES: &[(&str, &[&str])] = &[
-    ("rayos-fuzz", &["crates/fuzz/src"]),
-    ("rayos-kernel", &["crates/kernel/src"]),
-    ("rayos-sim", &["crates/sim/src", "crates/sim/tests"]),
-    ("rayos-ssh", &["crates/ssh/src"]),
-    ("rayos-symbols", &["crates/symbols/src"]),
-    (MACHINE_TESTS, &["tests/src", "tests/tests"]),
-    ("rayos-tls", &["crates/tls/src"]),
-    ("xtask", &["xtask/src"]),
-    ("xtask-lint", &["xtask/lint/src"]),
-    ("xtask-verify", &["xtask/verify/src"]),
+/// The packages with tests that are not part of the kernel, and their directories.
+const HOST_PACKAGES: &[(&str, &str)] = &[
+    ("rayos-fuzz", "crates/fuzz"),
+    ("rayos-sim", "crates/sim"),
+    ("rayos-testkit", "crates/testkit"),
+    (MACHINE_TESTS, "tests"),
+    ("xtask", "xtask"),
+    ("xtask-lint", "xtask/lint"),
+    ("xtask-verify", "xtask/verify"),
 ];
+
+/// All packages that have tests, and their directories with Rust sources.
+fn packages() -> Vec<(String, [String; 2])> {
+    let sources = |folder: &str| ["src", "tests"].map(|it| format!("{folder}/{it}"));
+    let own = kernel::crates()
+        .into_iter()
+        .map(|it| (format!("rayos-{it}"), sources(&format!("crates/{it}"))));
+    own.chain(
+        HOST_PACKAGES
+            .iter()
+            .map(|(name, folder)| (name.to_string(), sources(folder))),
+    )
+    .collect()
+}
 
 /// An area is a top-level module of one of these.
 const AREA_ROOTS: [&str; 3] = ["crates/kernel/src", "crates/sim/tests", "tests/tests"];
 
 #[derive(Debug)]
 pub struct Selection {
-    pub packages: Vec<&'static str>,
+    pub packages: Vec<String>,
     pub filterset: String,
 }
 
 impl Selection {
     pub fn new(root: &Path, filters: &[String], is_host_only: bool) -> anyhow::Result<Selection> {
-        let candidates = PACKAGES
+        let all = packages();
+        let candidates = all
             .iter()
             .filter(|(name, _)| !is_host_only || *name != MACHINE_TESTS);
         if filters.is_empty() {
             return Ok(Selection {
-                packages: candidates.map(|(name, _)| *name).collect(),
+                packages: candidates.map(|(name, _)| name.clone()).collect(),
                 filterset: "all()".to_string(),
             });
         }
         let (mut packages, mut terms) = (Vec::new(), Vec::new());
         for filter in filters {
+            if candidates.clone().any(|(name, _)| name == filter) {
+                packages.push(filter.clone());
+                terms.push(format!("package({filter})"));
+                continue;
+            }
             let is_area = AREA_ROOTS
                 .iter()
                 .any(|it| has_module(&root.join(it), filter));
-            let may_match = |directory: &&str| match is_area {
+            let may_match = |directory: &String| match is_area {
                 true => has_module(&root.join(directory), filter),
                 false => may_name_test(&root.join(directory), filter),
             };
@@ -60,7 +77,12 @@ impl Selection {
             let found = candidates
                 .clone()
                 .filter(|(_, it)| it.iter().any(may_match));
-            packages.extend(found.map(|(name, _)| *name));
+            packages.extend(found.map(|(name, _)| name.clone()));
+            // The tests of an engine do not have its name in their paths.
+            if kernel::crates().contains(filter) {
+                packages.push(format!("rayos-{filter}"));
+                terms.push(format!("package(rayos-{filter})"));
+            }
             if packages.len() == before {
                 bail!(Unusable(format!("no test matches \"{filter}\"")));
             }
@@ -144,14 +166,44 @@ mod tests {
     fn no_member_of_the_workspace_is_forgotten() {
         let root = workspace::root();
         let manifest = fs::read_to_string(root.join("Cargo.toml")).unwrap();
-        let members = manifest.split_once("members = [").unwrap().1;
-        let members = members.split_once(']').unwrap().0;
-        for member in members.split('"').skip(1).step_by(2) {
-            for directory in ["src", "tests"].map(|it| format!("{member}/{it}")) {
-                let is_listed = PACKAGES.iter().any(|(_, it)| it.contains(&&*directory));
-                let has_tests = may_name_test(&root.join(&directory), "fn");
-                assert_eq!(is_listed, has_tests, "{directory}");
-            }
+        let list = |key: &str| {
+            let list = manifest
+                .split_once(key)
+                .unwrap()
+                .1
+                .split_once(']')
+                .unwrap()
+                .0;
+            list.split('"')
+                .skip(1)
+                .step_by(2)
+                .map(|it| root.join(it))
+                .collect::<Vec<_>>()
+        };
+        let crates = fs::read_dir(root.join("crates"))
+            .unwrap()
+            .map(|it| it.unwrap().path());
+        let packages = packages();
+        for member in crates.chain(list("members = [")) {
+            let is_listed = packages
+                .iter()
+                .any(|(_, [it, _])| root.join(it) == member.join("src"));
+            let is_excluded = list("exclude = [").contains(&member);
+            assert!(
+                is_listed || is_excluded || !may_name_test(&member, "fn"),
+                "{member:?}"
+            );
         }
+    }
+
+    #[test]
+    fn an_engine_is_selected_with_its_users_or_alone() {
+        assert!(
+            select("dhcp", true)
+                .unwrap()
+                .filterset
+                .starts_with("package(rayos-dhcp) | ")
+        );
+        assert_eq!(select("rayos-dhcp", true).unwrap().packages, ["rayos-dhcp"]);
     }
 }

@@ -1,17 +1,20 @@
 //! Messages between nodes, and the records of the consensus logs and the system tables.
 
 use crate::{Harness, accepted, messages, text};
-use rayos_kernel::base::time::{Duration, Instant};
-use rayos_kernel::cluster::diststore::catalog;
-use rayos_kernel::cluster::raft::{self, Member, NodeId, Raft, Recovery, Start};
-use rayos_kernel::cluster::store::state::value::Hash;
-use rayos_kernel::cluster::transport::{content::Content, datagram};
-use rayos_kernel::cluster::{bft, bulk, database, diststore, notary, overlays, traces};
-use rayos_kernel::mesh::gateway::{message::Request, registry::Registry};
-use rayos_kernel::net::tcp::Tcp;
-use rayos_kernel::storage::log::LogModel;
+use rayos_base::time::{Duration, Instant};
+use rayos_kernel::cluster::{kv, notary, overlays, traces};
 use rayos_kernel::workloads::containers::migration::{saved::SavedContainer, wire};
 use rayos_kernel::workloads::schedule::{images, records};
+use rayos_objects::catalog;
+use rayos_peer::bulk;
+use rayos_peer::content::Content;
+use rayos_peer::datagram;
+use rayos_proxy::gateway::message::Request;
+use rayos_proxy::gateway::registry::Registry;
+use rayos_raft::{Member, NodeId, Raft, Recovery, Start};
+use rayos_redis::state::value::Hash;
+use rayos_tcp::Tcp;
+use rayos_wal::LogModel;
 
 pub const HARNESSES: &[(&str, Harness)] = &[
     ("datagram", |it| {
@@ -21,13 +24,11 @@ pub const HARNESSES: &[(&str, Harness)] = &[
     }),
     ("content", |it| accepted(Content::parse(it))),
     ("raft", raft_node),
-    ("raft-record", |it| accepted(raft::Record::parse(it))),
+    ("raft-record", |it| accepted(rayos_raft::Record::parse(it))),
     ("pbft", pbft),
-    ("database", |it| {
-        accepted(database::message::Message::parse(it))
-    }),
+    ("database", |it| accepted(kv::message::Message::parse(it))),
     ("shards", |mut it| {
-        accepted(database::shards::Message::take(&mut it))
+        accepted(kv::shards::Message::take(&mut it))
     }),
     ("diststore", diststore_peer),
     ("traces", |it| {
@@ -48,7 +49,7 @@ pub const HARNESSES: &[(&str, Harness)] = &[
     ("mesh", mesh),
     ("diststore-catalog", diststore_catalog),
     ("diststore-chunk", |it| {
-        diststore::Blocks::parse(it.into())?
+        rayos_objects::Blocks::parse(it.into())?
             .is_intact()
             .then_some(())
     }),
@@ -60,7 +61,7 @@ fn raft_node(input: &[u8]) -> Option<()> {
         node: NodeId(1),
         new_identity: 1,
         seed: 1,
-        settings: raft::Settings::default(),
+        settings: rayos_raft::Settings::default(),
     };
     let (mut log, mut now) = (LogModel::default(), Instant::ZERO);
     let mut raft = Raft::new(Recovery::default(), start, now, log.durable()).ok()?;
@@ -89,14 +90,14 @@ fn raft_node(input: &[u8]) -> Option<()> {
 
 /// These formats share most of their parts, so an input for one is a good start for the others.
 fn pbft(input: &[u8]) -> Option<()> {
-    accepted(bft::Envelope::parse(input))
-        .or(accepted(bft::Message::parse(input)))
-        .or(accepted(bft::Record::parse(input)))
+    accepted(rayos_pbft::Envelope::parse(input))
+        .or(accepted(rayos_pbft::Message::parse(input)))
+        .or(accepted(rayos_pbft::Record::parse(input)))
         .or(accepted(notary::Document::parse(input)))
 }
 
 fn diststore_peer(input: &[u8]) -> Option<()> {
-    let mut peer = diststore::peer::Peer::new(Instant::ZERO);
+    let mut peer = rayos_objects::peer::Peer::new(Instant::ZERO);
     accepted(
         messages(input)
             .filter_map(|it| peer.receive(it, true))
@@ -157,10 +158,10 @@ fn mesh(input: &[u8]) -> Option<()> {
 fn diststore_catalog(input: &[u8]) -> Option<()> {
     let table = table(input, "");
     for (_, record) in catalog::under(&table, "o/") {
-        accepted(catalog::decode::<diststore::Object>(record).map(|it| it.0.bytes()));
+        accepted(catalog::decode::<rayos_objects::Object>(record).map(|it| it.0.bytes()));
     }
     accepted(catalog::object_at(&table, 1));
-    let mut map: diststore::Map = catalog::get(&table, catalog::MAP).ok()??;
+    let mut map: rayos_objects::Map = catalog::get(&table, catalog::MAP).ok()??;
     map.plan();
     accepted(catalog::Space::of(&table))
 }

@@ -1,15 +1,19 @@
 //! On-disk formats. The harnesses compute the checksums, as an attacker would.
 
 use crate::{Harness, accepted, messages, padded};
-use rayos_kernel::base::{crc32::crc32, crc32c::crc32c};
+use rayos_base::crc32::crc32;
+use rayos_base::crc32c::crc32c;
+use rayos_fat::{Geometry, Sector, Sectors, Stage, Stamp, Stop};
 use rayos_kernel::boot::cloud;
-use rayos_kernel::resilience::chronicle;
-use rayos_kernel::resilience::update::{package::Package, state::BootState};
+use rayos_kernel::persist::log;
 use rayos_kernel::security::audit;
-use rayos_kernel::storage::fat::{self, Geometry, Sector, Sectors, Stage, Stamp, Stop};
-use rayos_kernel::storage::layout::gpt;
-use rayos_kernel::storage::log::{header::Header, superblock::Superblock};
-use rayos_kernel::storage::volumes::{BLOCK_BYTES, directory, page, pointer::Pointer, row};
+use rayos_kernel::update::package::Package;
+use rayos_kernel::update::state::BootState;
+use rayos_partition::gpt;
+use rayos_volumes::pointer::Pointer;
+use rayos_volumes::{BLOCK_BYTES, directory, page, row};
+use rayos_wal::header::Header;
+use rayos_wal::superblock::Superblock;
 use std::collections::BTreeMap;
 
 pub const HARNESSES: &[(&str, Harness)] = &[
@@ -20,7 +24,7 @@ pub const HARNESSES: &[(&str, Harness)] = &[
         accepted(Superblock::parse(&with_checksum(it)))
     }),
     ("log-batch", log_batch),
-    ("log-message", |it| accepted(chronicle::Message::parse(it))),
+    ("log-message", |it| accepted(log::Message::parse(it))),
     ("audit-record", |it| {
         accepted(audit::kept::Record::parse(it))
     }),
@@ -77,7 +81,7 @@ impl Sectors for Disk {
 fn file_system(input: &[u8]) -> Option<()> {
     let disk = &mut Disk::new(input);
     let geometry = &Geometry::parse(disk.get(0), SECTORS).ok()?;
-    let (mut walks, mut has_data) = (vec![fat::Walk::new(geometry.root_cluster())], false);
+    let (mut walks, mut has_data) = (vec![rayos_fat::Walk::new(geometry.root_cluster())], false);
     // Directories may contain themselves.
     for _ in 0..64 {
         let Some(walk) = walks.last_mut() else { break };
@@ -87,10 +91,10 @@ fn file_system(input: &[u8]) -> Option<()> {
         };
         std::hint::black_box(item.name.to_string());
         if item.is_directory {
-            walks.push(fat::Walk::new(item.first));
+            walks.push(rayos_fat::Walk::new(item.first));
             continue;
         }
-        let mut reading = fat::Reading::new(item.first, item.size);
+        let mut reading = rayos_fat::Reading::new(item.first, item.size);
         for _ in 0..16 {
             if !reading.is_done() {
                 reading

@@ -4,11 +4,11 @@ mod controllers;
 mod pci;
 
 use crate::{Harness, accepted, messages};
+use rayos_drivers::acpi::Acpi;
+use rayos_drivers::usb::descriptors::parse_interfaces;
+use rayos_drivers::virtio::queue::{Piece, Queue};
 use rayos_kernel::boot::{firmware_log, hand_over::HandOver, pvh};
-use rayos_kernel::drivers::acpi::Acpi;
-use rayos_kernel::drivers::tpm::codec::{attest, capability, key, nv, packet, pcr, session};
-use rayos_kernel::drivers::usb::descriptors::parse_interfaces;
-use rayos_kernel::drivers::virtio::queue::{Piece, Queue};
+use rayos_tpm::codec::{attest, capability, key, nv, packet, pcr, session};
 
 pub const HARNESSES: &[(&str, Harness)] = &[
     ("acpi", acpi),

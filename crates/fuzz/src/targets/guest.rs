@@ -1,17 +1,21 @@
 //! What containers and virtual machines ask of the kernel.
 
 use crate::{Harness, accepted, messages, padded};
-use rayos_kernel::base::time::Instant;
-use rayos_kernel::base::virtual_processor::State;
-use rayos_kernel::limits::VOLUME_REQUEST_BLOCKS_MAX;
-use rayos_kernel::memory::guest::GuestMemory;
-use rayos_kernel::storage::volumes::{BLOCK_BYTES, VolumeId, VolumeOperation};
-use rayos_kernel::workloads::guests::devices::{disk::Disk, gpu::Gpu, virtio::Transport};
-use rayos_kernel::workloads::guests::records::{Outline, Records};
-use rayos_kernel::workloads::guests::{
-    apic::Apic, devices::Devices, io_apic::IoApic, serial::Serial, settings::Settings,
-};
-use rayos_kernel::workloads::wasi::{Arguments, Guest, IMPORTS, Start, World};
+use rayos_base::limits::VOLUME_REQUEST_BLOCKS_MAX;
+use rayos_base::time::Instant;
+use rayos_base::virtual_processor::State;
+use rayos_kernel::workloads::vm::apic::Apic;
+use rayos_kernel::workloads::vm::devices::Devices;
+use rayos_kernel::workloads::vm::devices::disk::Disk;
+use rayos_kernel::workloads::vm::devices::gpu::Gpu;
+use rayos_kernel::workloads::vm::devices::virtio::Transport;
+use rayos_kernel::workloads::vm::io_apic::IoApic;
+use rayos_kernel::workloads::vm::records::{Outline, Records};
+use rayos_kernel::workloads::vm::serial::Serial;
+use rayos_kernel::workloads::vm::settings::Settings;
+use rayos_platform::memory::guest::GuestMemory;
+use rayos_volumes::{BLOCK_BYTES, VolumeId, VolumeOperation};
+use rayos_wasi::{Arguments, Guest, IMPORTS, Start, World};
 use std::hint::black_box;
 
 pub const HARNESSES: &[(&str, Harness)] = &[

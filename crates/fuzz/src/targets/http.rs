@@ -1,12 +1,12 @@
 //! HTTP/1 as the API, the client, the mesh, S3 and request handlers read it.
 
 use crate::{Harness, accepted, messages, text};
+use rayos_base::span::Context;
+use rayos_http::{Chunked, Url, client, find_end, parse_head, websocket};
 use rayos_kernel::api::line;
-use rayos_kernel::base::span::Context;
-use rayos_kernel::cluster::diststore::s3;
-use rayos_kernel::mesh::gateway::message::{Request, Response};
-use rayos_kernel::net::http::{Chunked, Url, client, find_end, parse_head, websocket};
 use rayos_kernel::workloads::containers::handler::cgi;
+use rayos_objects::s3;
+use rayos_proxy::gateway::message::{Request, Response};
 
 pub const HARNESSES: &[(&str, Harness)] = &[
     ("request", request),

@@ -1,12 +1,12 @@
 //! Both ends of an HTTP/2 connection.
 
 use crate::{Harness, messages};
-use rayos_kernel::base::time::{Duration, Instant};
-use rayos_kernel::net::http2::Http2;
-use rayos_kernel::net::packet::Endpoint;
-use rayos_kernel::net::stream::memory::MemoryStreams;
-use rayos_kernel::net::stream::{StreamId, StreamState, Streams};
-use rayos_kernel::net::tls::Protection;
+use rayos_base::time::{Duration, Instant};
+use rayos_http::http2::Http2;
+use rayos_socket::packet::Endpoint;
+use rayos_socket::stream::Protection;
+use rayos_socket::stream::memory::MemoryStreams;
+use rayos_socket::stream::{StreamId, StreamState, Streams};
 use std::net::{IpAddr, Ipv4Addr};
 
 pub const HARNESSES: &[(&str, Harness)] = &[

@@ -1,10 +1,11 @@
 //! Images of containers and virtual machines, and the instructions that the monitor emulates.
 
 use crate::{Harness, accepted, messages, text};
-use rayos_kernel::base::virtual_processor::State;
-use rayos_kernel::memory::guest::GuestMemory;
+use rayos_base::virtual_processor::State;
 use rayos_kernel::workloads::containers::{login, program::Program, registry};
-use rayos_kernel::workloads::guests::{access, linux::Loader};
+use rayos_kernel::workloads::vm::access;
+use rayos_kernel::workloads::vm::linux::Loader;
+use rayos_platform::memory::guest::GuestMemory;
 
 pub const HARNESSES: &[(&str, Harness)] = &[
     ("wasm", |it| accepted(Program::check(it, 16 << 20))),

@@ -1,31 +1,34 @@
 //! Frames for the network stack, and the protocols on top of UDP.
 
 use crate::{Harness, accepted, messages, padded};
-use rayos_kernel::base::config::Config;
-use rayos_kernel::base::network_port::NetworkPort;
-use rayos_kernel::base::time::{Duration, Instant};
-use rayos_kernel::base::time_key::TimeKey;
-use rayos_kernel::drivers::handlers::DeviceHandlers;
-use rayos_kernel::net::checksum::{Sum, checksum};
+use rayos_base::network_port::NetworkPort;
+use rayos_base::time::{Duration, Instant};
+use rayos_kernel::config::Config;
+use rayos_kernel::config::time_key::TimeKey;
+use rayos_kernel::handlers::DeviceHandlers;
 use rayos_kernel::net::fabric::{bpdu::Bpdu, names::Query};
 use rayos_kernel::net::network::{Network, Setup};
 use rayos_kernel::net::ports::Ports;
-use rayos_kernel::net::{dhcp, dns, mdns, ntp};
+use rayos_kernel::net::{mdns, ntp};
 use rayos_sim::segment::{Segment, SegmentPort};
+use rayos_socket::checksum::{Sum, checksum};
 use std::net::IpAddr;
 
 pub const HARNESSES: &[(&str, Harness)] = &[
     ("frames", frames),
     ("bpdu", |it| accepted(Bpdu::parse(it))),
     ("dhcp", |it| {
-        accepted(dhcp::Repr::parse(it, &mut dhcp::Flaws::default()))
+        accepted(rayos_dhcp::Repr::parse(
+            it,
+            &mut rayos_dhcp::Flaws::default(),
+        ))
     }),
     ("dns-query", dns_query),
     ("dns-reply", dns_reply),
     ("mdns", |it| {
         accepted(mdns::message::parse(
             it,
-            &dns::Name::parse("node.local")?,
+            &rayos_dns::Name::parse("node.local")?,
             "node",
         ))
     }),
@@ -48,14 +51,14 @@ fn ntp_reply(input: &[u8]) -> Option<()> {
 
 fn dns_query(input: &[u8]) -> Option<()> {
     let local = Query::parse(input).map(|it| it.answer(Some([10, 0, 0, 1].into())));
-    dns::Question::parse(input)?.reply(dns::Verdict::NoSuchName);
+    rayos_dns::Question::parse(input)?.reply(rayos_dns::Verdict::NoSuchName);
     accepted(local)
 }
 
 fn dns_reply(input: &[u8]) -> Option<()> {
-    let name = dns::Name::parse("a.test")?;
-    let parse = |kind| dns::message::parse(input, 1, &name, kind);
-    accepted(parse(dns::Kind::A).or(parse(dns::Kind::Aaaa)))
+    let name = rayos_dns::Name::parse("a.test")?;
+    let parse = |kind| rayos_dns::message::parse(input, 1, &name, kind);
+    accepted(parse(rayos_dns::Kind::A).or(parse(rayos_dns::Kind::Aaaa)))
 }
 
 struct OnePort(SegmentPort);

@@ -4,7 +4,7 @@
 
 use super::net::fix_up;
 use crate::{Harness, messages, text};
-use rayos_kernel::base::time::Duration;
+use rayos_base::time::Duration;
 use rayos_sim::segment::{Segment, SegmentPort};
 use rayos_sim::{DiskSettings, Settings, World};
 use std::cell::RefCell;

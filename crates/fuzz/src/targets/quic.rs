@@ -3,13 +3,14 @@
 use super::http2::{Application, SERVER};
 use super::tls::config;
 use crate::{Harness, accepted, messages, padded};
-use rayos_kernel::base::time::Duration;
-use rayos_kernel::net::http3::{Http3, Http3Streams};
-use rayos_kernel::net::quic::parameters::Parameters;
-use rayos_kernel::net::quic::wire::NewHeader;
-use rayos_kernel::net::quic::{Path, Quic};
-use rayos_kernel::net::stream::{Streams, memory::MemoryStreams};
-use rayos_kernel::net::tls::{Alpn, Protection};
+use rayos_base::time::Duration;
+use rayos_http::http3::{Http3, Http3Streams};
+use rayos_http::quic::parameters::Parameters;
+use rayos_http::quic::wire::NewHeader;
+use rayos_http::quic::{Path, Quic};
+use rayos_socket::stream::Streams;
+use rayos_socket::stream::memory::MemoryStreams;
+use rayos_socket::stream::{Alpn, Protection};
 use rayos_tls::quic::{KeyPair, Level};
 
 pub const HARNESSES: &[(&str, Harness)] = &[

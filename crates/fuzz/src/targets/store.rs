@@ -1,12 +1,13 @@
 //! The store: sequences of commands on two replicas, RESP, log entries and snapshots.
 
 use crate::{Harness, accepted, messages};
-use rayos_kernel::base::{crc32c::crc32c, time::Instant};
-use rayos_kernel::cluster::store::clients::Clients;
-use rayos_kernel::cluster::store::commands::{GROUPS, find};
-use rayos_kernel::cluster::store::entry::{Stamp, stamp};
-use rayos_kernel::cluster::store::session::{Need, Node, Session};
-use rayos_kernel::cluster::store::state::{Restore, State};
+use rayos_base::crc32c::crc32c;
+use rayos_base::time::Instant;
+use rayos_redis::clients::Clients;
+use rayos_redis::commands::{GROUPS, find};
+use rayos_redis::entry::{Stamp, stamp};
+use rayos_redis::session::{Need, Node, Session};
+use rayos_redis::state::{Restore, State};
 
 pub const HARNESSES: &[(&str, Harness)] = &[
     ("commands", commands),

@@ -1,14 +1,14 @@
 //! Settings, configuration files, rules, shell input and requests to the guest agent.
 
 use crate::{Harness, accepted, messages, text};
+use rayos_base::time::Instant;
+use rayos_editor::keys::Decoder;
+use rayos_editor::parse::{Line, Scratch};
 use rayos_kernel::api::agent::{AGENT_REQUEST_BYTES_MAX, Agent};
-use rayos_kernel::base::{alert_rule, config::Config, time::Instant};
 use rayos_kernel::boot::cloud;
-use rayos_kernel::net::firewall;
-use rayos_kernel::security::policy;
-use rayos_kernel::shell::keys::Decoder;
-use rayos_kernel::shell::parse::{Line, Scratch};
-use rayos_kernel::workloads::{containers::compose, guests};
+use rayos_kernel::config::{Config, alert_rule};
+use rayos_kernel::workloads::containers::compose;
+use rayos_kernel::workloads::vm;
 
 pub const HARNESSES: &[(&str, Harness)] = &[
     ("settings", |it| {
@@ -20,13 +20,13 @@ pub const HARNESSES: &[(&str, Harness)] = &[
         accepted(compose::parse_deployed(text(it)?))
     }),
     ("vm", |it| {
-        accepted(guests::settings::Settings::parse("vm", &words(it)?))
+        accepted(vm::settings::Settings::parse("vm", &words(it)?))
     }),
     ("firewall", |it| {
-        accepted(firewall::words::parse_rule(&words(it)?))
+        accepted(rayos_firewall::words::parse_rule(&words(it)?))
     }),
     ("policy", |it| {
-        accepted(policy::words::parse_rule(&words(it)?))
+        accepted(rayos_policy::words::parse_rule(&words(it)?))
     }),
     ("alert", |it| accepted(alert_rule::Rule::parse(text(it)?))),
     ("shell", |it| {

@@ -4,10 +4,6 @@
 //!
 //! Limits: `AGENT_REQUEST_BYTES_MAX`; one request a tick, and none while an answer waits for room.
 
-use crate::base::log::Level;
-use crate::base::machine::PowerAction;
-use crate::base::measurement::Visit;
-use crate::base::time::Instant;
 use crate::net::network::Network;
 use crate::security::Security;
 use crate::security::audit::{Event, Kind, Verb};
@@ -17,6 +13,10 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::net::IpAddr;
+use rayos_base::log::Level;
+use rayos_base::machine::PowerAction;
+use rayos_base::measurement::Visit;
+use rayos_base::time::Instant;
 use serde_json::{Deserializer, Value, json};
 
 limits! {

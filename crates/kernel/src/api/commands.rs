@@ -1,11 +1,11 @@
 //! `api`: the HTTP server, its requests and errors.
 
 use crate::api::web::{HTTP_PORT, METRICS_PORT, Web};
-use crate::base::report::Report;
-use crate::base::report::Value;
-use crate::limits::{API_WORKERS_MAX, HTTP_CONNECTIONS_MAX};
 use crate::net::network::Network;
 use crate::subsystem::*;
+use rayos_base::limits::{API_WORKERS_MAX, HTTP_CONNECTIONS_MAX};
+use rayos_base::report::Report;
+use rayos_base::report::Value;
 
 pub const ROWS: Rows = &[command(
     Group::Network,

@@ -1,11 +1,11 @@
 //! Decides what a request may do, by its token and never by its address.
 
-use crate::base::evidence::EvidenceQueue;
-use crate::base::subject::Subject;
-use crate::base::time::Instant;
-use crate::base::token::Token;
-use crate::security::offenders::Offenders;
 use core::net::IpAddr;
+use rayos_base::evidence::EvidenceQueue;
+use rayos_base::offenders::Offenders;
+use rayos_base::subject::Subject;
+use rayos_base::time::Instant;
+use rayos_base::token::Token;
 
 /// Why a request is not let in.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -101,8 +101,8 @@ fn bearer(value: &[u8]) -> Option<&[u8]> {
 mod tests {
     use super::Wanted::{Change, Look};
     use super::*;
-    use crate::base::time::Duration;
     use core::net::Ipv4Addr;
+    use rayos_base::time::Duration;
 
     const HOST: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 2, 2));
     const OTHER: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1));

@@ -3,8 +3,8 @@
 //! Every word is quoted whole, so that no sign in it can begin another word, a filter
 //! or another command.
 
-use crate::base::fixed::Text;
-use crate::limits::LINE_MAX;
+use rayos_base::fixed::Text;
+use rayos_base::limits::LINE_MAX;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum BadLine {

@@ -4,13 +4,13 @@
 //! Invariants: who does not take what was sent is let go, and who holds most places gives one
 //! to a newcomer, so that others find a place.
 
-use crate::base::fixed::{Text, Vec};
-use crate::base::metric::Usage;
-use crate::base::subject::Subject;
-use crate::base::time::{Duration, Instant};
-use crate::net::fairness::{Client, greediest};
-use crate::net::stream::{StreamId, StreamState, Streams};
 use crate::observe::history::{HISTORY_SERIES_MAX, History, LABEL_BYTES, Row};
+use rayos_base::fixed::{Text, Vec};
+use rayos_base::metric::Usage;
+use rayos_base::subject::Subject;
+use rayos_base::time::{Duration, Instant};
+use rayos_socket::fairness::{Client, greediest};
+use rayos_socket::stream::{StreamId, StreamState, Streams};
 
 limits! {
     /// Live views, such as open dashboards; more are told to ask again and again instead.

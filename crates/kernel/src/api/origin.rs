@@ -3,9 +3,9 @@
 //! A page may resolve its own name to our address (DNS rebinding) or post across sites.
 //! The first shows in `Host`, the second in `Origin`; no program but a browser is hindered.
 
-use crate::base::config::HostNames;
-use crate::net::http::Request;
+use crate::config::HostNames;
 use core::net::IpAddr;
+use rayos_http::Request;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Foreign {

@@ -1,6 +1,6 @@
 //! The files of the page, each with its ETag.
 
-use crate::net::http::{Response, Status};
+use rayos_http::{Response, Status};
 
 /// Nothing from elsewhere is loaded, and no page of others may frame this one.
 const HEADERS: &str = concat!(

@@ -1,8 +1,8 @@
 //! Maps paths to files and commands.
 
 use super::page::{self, Asset};
-use crate::net::http::Method;
 use crate::subsystem;
+use rayos_http::Method;
 
 pub const COMMANDS: &str = "/api/v1";
 const IMAGES: &str = "/images/";

@@ -11,27 +11,27 @@ use super::terminal::{FIRST_TERMINAL, Terminals};
 use super::upload::Upload;
 use super::web::METRICS_PORT;
 use super::worker::{End, Worker};
-use crate::base::asker::Asker;
-use crate::base::config::HostNames;
-use crate::base::console::Console;
-use crate::base::evidence::EvidenceQueue;
-use crate::base::fixed::Queue;
-use crate::base::metric::Usage;
-use crate::base::subject::Subject;
-use crate::base::time::Instant;
-use crate::base::token::Token;
-use crate::base::verdict::Verdict;
-use crate::limits::{API_DENIALS_MAX, API_WORKERS_MAX};
-use crate::net::fairness::Client;
-use crate::net::http::{
-    Answer, AnswerHead, ApiCounters, FOR_NOW, JSON, Job, Method, Reply, Request, Response, Service,
-    Status,
-};
-use crate::net::stream::StreamId;
-use crate::security::offenders::household;
+use crate::config::HostNames;
 use crate::subsystem;
 use alloc::vec::Vec;
 use core::net::IpAddr;
+use rayos_base::asker::Asker;
+use rayos_base::console::Console;
+use rayos_base::evidence::EvidenceQueue;
+use rayos_base::fixed::Queue;
+use rayos_base::limits::{API_DENIALS_MAX, API_WORKERS_MAX};
+use rayos_base::metric::Usage;
+use rayos_base::offenders::household;
+use rayos_base::subject::Subject;
+use rayos_base::time::Instant;
+use rayos_base::token::Token;
+use rayos_base::verdict::Verdict;
+use rayos_http::{
+    Answer, AnswerHead, ApiCounters, FOR_NOW, JSON, Job, Method, Reply, Request, Response, Service,
+    Status,
+};
+use rayos_socket::fairness::Client;
+use rayos_socket::stream::StreamId;
 
 const NO_TOKEN: &str = "no token is set; boot with token=SECRET on the command line to allow this";
 const TOKEN_MISSING: &str = "token required; send the header Authorization: Bearer TOKEN";

@@ -7,15 +7,15 @@ use super::credentials::Wanted;
 use super::line::{self, Line};
 use super::live::LIVE_WATCHERS_MAX;
 use super::worker::End;
-use crate::base::asker::Asker;
-use crate::base::metric::Usage;
-use crate::base::time::{Duration, Instant};
-use crate::limits::{API_ANSWER_BYTES, API_WORKERS_MAX, LINE_MAX};
-use crate::net::http::websocket::{self, CloseCode, Frame, Handshake, emit};
-use crate::net::http::{JSON, Job, Method, Reply, Request, Response, Service, Status};
-use crate::net::stream::{StreamId, StreamState, Streams};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
+use rayos_base::asker::Asker;
+use rayos_base::limits::{API_ANSWER_BYTES, API_WORKERS_MAX, LINE_MAX};
+use rayos_base::metric::Usage;
+use rayos_base::time::{Duration, Instant};
+use rayos_http::websocket::{self, CloseCode, Frame, Handshake, emit};
+use rayos_http::{JSON, Job, Method, Reply, Request, Response, Service, Status};
+use rayos_socket::stream::{StreamId, StreamState, Streams};
 
 limits! {
     /// WebSockets for commands; a dashboard that gets none uses plain requests.

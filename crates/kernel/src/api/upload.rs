@@ -3,12 +3,12 @@
 use super::line;
 use super::service::Api;
 use super::worker::Worker;
-use crate::base::time::Instant;
-use crate::net::http::{Framing, JSON, Reply, Request, Response, Status};
 use crate::subsystem::BYTES;
 use crate::workloads::containers::{MANIFEST, SECRET_BYTES_MAX};
 use alloc::format;
 use alloc::vec::Vec;
+use rayos_base::time::Instant;
+use rayos_http::{Framing, JSON, Reply, Request, Response, Status};
 
 const NO_FILE: &str = "no file came with the request; use curl -T FILE";
 const TOO_LONG: &str =

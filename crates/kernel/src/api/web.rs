@@ -1,24 +1,25 @@
 //! The HTTP server with its service, and their entry in the roster.
 
 use super::{Api, Denied};
-use crate::base::asker::Asker;
-use crate::base::console::Console;
-use crate::base::log::Level;
-use crate::base::measurement::Visit;
-use crate::base::metric::Usage;
-use crate::base::subject::Subject;
-use crate::base::time::Instant;
-use crate::limits::{API_WORKERS_MAX, HTTP_CONNECTIONS_MAX};
-use crate::net::http::{ApiView, IDLE_TIME, RequestRecord, Server};
 use crate::net::network::Network;
-use crate::net::stream::ServicePorts;
-use crate::net::tls::{Alpn, TlsPort};
+use crate::net::tls::TlsPort;
 use crate::observe::history::{self, History};
 use crate::security::Security;
 use crate::security::audit::Event;
 use crate::subsystem::{Around, Entry, Subsystem, Wanted};
 use crate::workloads::containers::Containers;
 use alloc::boxed::Box;
+use rayos_base::asker::Asker;
+use rayos_base::console::Console;
+use rayos_base::limits::{API_WORKERS_MAX, HTTP_CONNECTIONS_MAX};
+use rayos_base::log::Level;
+use rayos_base::measurement::Visit;
+use rayos_base::metric::Usage;
+use rayos_base::subject::Subject;
+use rayos_base::time::Instant;
+use rayos_http::{ApiView, IDLE_TIME, RequestRecord, Server};
+use rayos_socket::stream::Alpn;
+use rayos_tcp::ServicePorts;
 
 pub const ENTRY: Entry = Entry {
     commands: &[super::commands::ROWS],

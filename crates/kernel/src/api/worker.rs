@@ -4,19 +4,19 @@
 //! verdict behind it; see the serial protocol.
 
 use super::line::Line;
-use crate::base::asker::Asker;
-use crate::base::console::{Console, ConsoleView};
-use crate::base::fixed::Queue;
-use crate::base::heap::TryGrow;
-use crate::base::subject::Subject;
-use crate::base::time::{Duration, Instant};
-use crate::base::verdict::Verdict;
-use crate::limits::API_ANSWER_BYTES;
-use crate::net::http::JSON;
 use crate::subsystem::BYTES;
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
+use rayos_base::asker::Asker;
+use rayos_base::console::{Console, ConsoleView};
+use rayos_base::fixed::Queue;
+use rayos_base::heap::TryGrow;
+use rayos_base::limits::API_ANSWER_BYTES;
+use rayos_base::subject::Subject;
+use rayos_base::time::{Duration, Instant};
+use rayos_base::verdict::Verdict;
+use rayos_http::JSON;
 
 const TEXT: &str = "text/plain; charset=utf-8";
 

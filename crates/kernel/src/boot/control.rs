@@ -3,15 +3,15 @@
 use super::machine::Metal;
 use super::notes::LOG;
 use super::screen;
-use crate::arch::clock;
-use crate::base::log::Level;
-use crate::base::time::Instant;
 use crate::kernel::Kernel;
-use crate::limits::LARGE_STACK_BYTES;
 use crate::sched::{self, PRIORITY_NORMAL, Spawn, ThreadId};
 use crate::subsystem::Machine;
 use alloc::boxed::Box;
 use core::sync::atomic::{AtomicU64, Ordering::*};
+use rayos_base::limits::LARGE_STACK_BYTES;
+use rayos_base::log::Level;
+use rayos_base::time::Instant;
+use rayos_platform::arch::clock;
 use spin::{Mutex, Once};
 
 static THREAD: Once<ThreadId> = Once::new();

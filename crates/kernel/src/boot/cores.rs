@@ -1,18 +1,18 @@
 //! Starts the other cores, all at once, and waits for them for a bounded time.
 
 use super::notes::{Missing, note};
-use crate::arch::smp::Parameters;
-use crate::arch::{apic, clock, core_local, cpu, gdt, traps};
-use crate::base::fixed::{Text, Vec};
-use crate::base::pause::{PauseCursor, PauseDetector};
-use crate::base::sync::IrqLock;
-use crate::base::time::Duration;
-use crate::drivers::acpi::Acpi;
-use crate::limits::{CORES_MAX, STACK_BYTES};
-use crate::memory::stacks::Stack;
-use crate::memory::{self, MemoryError, StartPage};
 use crate::sched;
 use core::sync::atomic::Ordering::{Acquire, Relaxed, Release};
+use rayos_base::fixed::{Text, Vec};
+use rayos_base::limits::{CORES_MAX, STACK_BYTES};
+use rayos_base::pause::{PauseCursor, PauseDetector};
+use rayos_base::sync::IrqLock;
+use rayos_base::time::Duration;
+use rayos_drivers::acpi::Acpi;
+use rayos_platform::arch::smp::Parameters;
+use rayos_platform::arch::{apic, clock, core_local, cpu, gdt, traps};
+use rayos_platform::memory::stacks::Stack;
+use rayos_platform::memory::{self, MemoryError, StartPage};
 
 /// How long a core may take from its start to its first line in Rust.
 const PATIENCE: Duration = Duration::from_secs(2);

@@ -1,12 +1,12 @@
 //! A description of the machine, the same for every boot path.
 
 use super::hand_over::HandOver;
-use crate::base::boot_inputs::Measured;
-use crate::base::fixed::{Text, Vec};
-use crate::drivers::screen::Geometry;
-use crate::limits::{COMMAND_LINE_MAX, MEMORY_RANGES_MAX};
-use crate::memory::Range;
 use core::fmt;
+use rayos_base::boot_inputs::Measured;
+use rayos_base::fixed::{Text, Vec};
+use rayos_base::limits::{COMMAND_LINE_MAX, MEMORY_RANGES_MAX};
+use rayos_console::screen::Geometry;
+use rayos_platform::memory::Range;
 
 /// A screen whose memory the firmware has set up.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -124,7 +124,7 @@ impl Description {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::memory::RangeKind;
+    use rayos_platform::memory::RangeKind;
 
     #[test]
     fn neighbours_of_one_kind_are_joined_and_empty_ranges_left_out() {
@@ -155,8 +155,8 @@ mod tests {
             description.settings.as_str(),
             "# mine\nkeymap=de\nkeymap=fr debug=1"
         );
-        let config = crate::base::config::Config::parse(&description.settings);
-        assert_eq!(config.keymap, crate::base::config::Keymap::Fr);
+        let config = crate::config::Config::parse(&description.settings);
+        assert_eq!(config.keymap, rayos_base::input::Keymap::Fr);
         let measured = [Some(description.command_line), description.ramdisk];
         let texts = ["keymap=fr debug=1", "# mine\nkeymap=de\0\0"];
         assert_eq!(

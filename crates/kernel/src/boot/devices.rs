@@ -2,25 +2,25 @@
 
 use super::control;
 use super::notes::{LOG, Missing, note};
-use crate::arch::{apic, interrupts, io_apic};
-use crate::base::config::Config;
-use crate::base::fixed::Vec;
-use crate::base::log::Level;
-use crate::base::time::Instant;
-use crate::drivers::acpi::{Acpi, Override};
-use crate::drivers::devices::Setup;
-use crate::drivers::devices::kinds::{KINDS, KINDS_WITH_AGENT};
-use crate::drivers::devices::platform::{Platform, Signal, Signals};
-use crate::drivers::pci::assign::Windows;
-use crate::drivers::pci::config::{BUS_BYTES, ConfigSpace, Ecam, NoBus, SharedRegisters};
-use crate::drivers::pci::legacy::LegacyPorts;
-use crate::drivers::pci::messages::Message;
-use crate::limits::DEVICE_LINES_MAX;
-use crate::memory::{DeviceRegisters, MemoryError};
+use crate::config::Config;
 use alloc::boxed::Box;
 use alloc::sync::Arc;
 use core::fmt;
 use core::sync::atomic::{AtomicU64, Ordering::*};
+use rayos_base::fixed::Vec;
+use rayos_base::limits::DEVICE_LINES_MAX;
+use rayos_base::log::Level;
+use rayos_base::time::Instant;
+use rayos_drivers::acpi::{Acpi, Override};
+use rayos_drivers::devices::Setup;
+use rayos_drivers::devices::kinds::{KINDS, KINDS_WITH_AGENT};
+use rayos_drivers::devices::platform::{Platform, Signal, Signals};
+use rayos_drivers::pci::assign::Windows;
+use rayos_drivers::pci::config::{BUS_BYTES, ConfigSpace, Ecam, NoBus, SharedRegisters};
+use rayos_drivers::pci::legacy::LegacyPorts;
+use rayos_drivers::pci::messages::Message;
+use rayos_platform::arch::{apic, interrupts, io_apic};
+use rayos_platform::memory::{DeviceRegisters, MemoryError};
 
 /// What interrupts have said since somebody looked.
 static CONFIGS: AtomicU64 = AtomicU64::new(0);

@@ -3,9 +3,9 @@
 //! Limits: `FIRMWARE_LOG_BYTES_MAX`. What is left out is said with its reason.
 
 use super::hand_over::FinalEvents;
-use crate::limits::FIRMWARE_LOG_BYTES_MAX;
 use crate::security::measured::format::{self, Events};
 use alloc::boxed::Box;
+use rayos_base::limits::FIRMWARE_LOG_BYTES_MAX;
 
 /// What the firmware of virtual machines has for the events that come last.
 const FINAL_EVENTS_BYTES: usize = 32 * 1024;

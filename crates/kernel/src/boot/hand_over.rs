@@ -56,7 +56,7 @@ impl<'a> HandOver<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::prng::Prng;
+    use rayos_base::prng::Prng;
     use std::vec::Vec;
 
     fn bytes(config: &[u8], log: &[u8], words: [u64; 3]) -> Vec<u8> {

@@ -1,7 +1,7 @@
 //! Routes a legacy interrupt line to its handler.
 
-use crate::arch::{apic, interrupts, io_apic};
-use crate::drivers::acpi::{Acpi, Override};
+use rayos_drivers::acpi::{Acpi, Override};
+use rayos_platform::arch::{apic, interrupts, io_apic};
 
 /// Routes a legacy interrupt to the first core; says in words why not.
 pub(super) fn route(

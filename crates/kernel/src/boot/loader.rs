@@ -2,13 +2,13 @@
 
 use super::description::{BootError, Description, Screen, SettingsError};
 use super::hand_over::HandOver;
-use crate::drivers::screen::{Geometry, PixelFormat as Format};
-use crate::memory::address_space::translate;
-use crate::memory::layout::DIRECT_BASE;
-use crate::memory::{Range, RangeKind, physical};
 use bootloader_api::BootInfo;
 use bootloader_api::config::{BootloaderConfig, Mapping};
 use bootloader_api::info::{FrameBuffer, MemoryRegionKind, PixelFormat};
+use rayos_console::screen::{Geometry, PixelFormat as Format};
+use rayos_platform::memory::address_space::translate;
+use rayos_platform::memory::layout::DIRECT_BASE;
+use rayos_platform::memory::{Range, RangeKind, physical};
 
 /// What this kernel asks of the loader: physical memory where it maps it itself.
 pub const CONFIG: BootloaderConfig = {

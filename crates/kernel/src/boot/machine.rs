@@ -3,48 +3,46 @@
 use super::notes::{CRASH_GUARD, LOG, TRACE, note};
 use super::screen::{self, ScreenHandle};
 use super::{cloud, power, power_button};
-use crate::arch::view::{CoreView, CpuView, InterruptsView};
-use crate::arch::{apic, clock, core_local, cpu, interrupts};
-use crate::base::boot_inputs::{BootInputs, Measured};
-use crate::base::buffer::Buffer;
-use crate::base::console::Console;
-use crate::base::crash_guard::CrashGuard;
-use crate::base::csprng::Seed;
-use crate::base::disk::Disk;
-use crate::base::display::Display;
-use crate::base::entropy::SeedSource;
-use crate::base::fixed::{Full, Vec};
-use crate::base::input::{InputClass, InputEvent};
-use crate::base::jitter;
-use crate::base::job::{EndedJob, Job, Poll};
-use crate::base::log::Log;
-use crate::base::machine::{
-    BootView, DebugAction, PowerAction, SelfTest, SelfTestError, SelfTestView,
-};
-use crate::base::metric::Usage;
-use crate::base::network_port::NetworkPort;
-use crate::base::pause::Pause;
-use crate::base::profiler::Profiler;
-use crate::base::sensors::Sensors;
-use crate::base::time::{Clock, Instant};
-use crate::base::token::{self, Token};
-use crate::base::tpm::TpmPort;
-use crate::base::trace::Trace;
-use crate::base::virtual_processor::VirtualProcessor;
-use crate::drivers::devices::view::DevicesView;
-use crate::drivers::devices::{Devices, ResetError, Setup};
-use crate::drivers::pci::address::Address;
-use crate::drivers::serial::{self, SerialConsole};
-use crate::drivers::tpm;
-use crate::memory;
-use crate::memory::guest::GuestMemory;
-use crate::memory::view::MemoryView;
+use crate::config::BootView;
 use crate::sched;
-use crate::sched::real_time::RealTimeCores;
 use crate::sched::view::ThreadsView;
 use crate::subsystem::Machine;
 use alloc::boxed::Box;
 use core::sync::atomic::Ordering::{Acquire, Relaxed};
+use rayos_base::boot_inputs::{BootInputs, Measured};
+use rayos_base::buffer::Buffer;
+use rayos_base::console::Console;
+use rayos_base::crash_guard::CrashGuard;
+use rayos_base::csprng::Seed;
+use rayos_base::disk::Disk;
+use rayos_base::display::Display;
+use rayos_base::entropy::SeedSource;
+use rayos_base::fixed::{Full, Vec};
+use rayos_base::input::{InputClass, InputEvent};
+use rayos_base::jitter;
+use rayos_base::job::{EndedJob, Job, Poll};
+use rayos_base::log::Log;
+use rayos_base::machine::{DebugAction, PowerAction, SelfTest, SelfTestError, SelfTestView};
+use rayos_base::metric::Usage;
+use rayos_base::network_port::NetworkPort;
+use rayos_base::pause::Pause;
+use rayos_base::profiler::Profiler;
+use rayos_base::sensors::Sensors;
+use rayos_base::time::{Clock, Instant};
+use rayos_base::token::{self, Token};
+use rayos_base::tpm::TpmPort;
+use rayos_base::trace::Trace;
+use rayos_base::virtual_processor::VirtualProcessor;
+use rayos_drivers::devices::view::DevicesView;
+use rayos_drivers::devices::{Devices, ResetError, Setup};
+use rayos_drivers::pci::address::Address;
+use rayos_drivers::serial::{self, SerialConsole};
+use rayos_platform::arch::view::{CoreView, CpuView, InterruptsView};
+use rayos_platform::arch::{apic, clock, core_local, cpu, interrupts};
+use rayos_platform::memory;
+use rayos_platform::memory::guest::GuestMemory;
+use rayos_platform::memory::view::MemoryView;
+use rayos_realtime::RealTimeCores;
 
 /// Cells of the virtual display that are painted in one tick, as for the screen.
 const CELLS_A_TICK: usize = 400;
@@ -316,7 +314,7 @@ impl Machine for Metal {
     }
 
     fn runs_guests(&self) -> bool {
-        crate::arch::svm::obstacle().is_none()
+        rayos_platform::arch::svm::obstacle().is_none()
     }
 
     fn virtual_processor(
@@ -331,11 +329,11 @@ impl Machine for Metal {
     }
 
     fn real_time(&self) -> Option<&'static dyn RealTimeCores> {
-        Some(&sched::real_time::running::Cores)
+        Some(&sched::real_time::Cores)
     }
 
     fn take_sensors(&mut self) -> Sensors {
-        crate::arch::sensors::read()
+        rayos_platform::arch::sensors::read()
     }
 
     fn take_power_button(&mut self) -> bool {
@@ -349,7 +347,7 @@ impl Machine for Metal {
         }
         if let Some(port) = &mut self.tpm {
             // Power goes whether it has heard or not.
-            let _ = tpm::shut_down(&mut **port, &mut clock::now);
+            let _ = rayos_tpm::shut_down(&mut **port, &mut clock::now);
         }
         match action {
             PowerAction::Reboot => power::reboot(),

@@ -1,10 +1,10 @@
 //! The log and the trace ring, and the list of missing devices.
 
-use crate::arch::clock;
-use crate::base::crash_guard::CrashGuard;
-use crate::base::fixed::Vec;
-use crate::base::log::{Level, Log};
-use crate::base::trace::Trace;
+use rayos_base::crash_guard::CrashGuard;
+use rayos_base::fixed::Vec;
+use rayos_base::log::{Level, Log};
+use rayos_base::trace::Trace;
+use rayos_platform::arch::clock;
 
 /// The log and the trace ring of this machine.
 pub static LOG: Log = Log::new();

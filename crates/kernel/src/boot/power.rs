@@ -1,11 +1,11 @@
 //! Reboots and powers off, by the ACPI tables or else in the usual ways.
 
 use super::notes::log;
-use crate::arch::{cpu, port};
-use crate::base::log::Level;
-use crate::base::sync::IrqLock;
-use crate::drivers::acpi::{Acpi, PowerOff, Register, Reset, Space};
-use crate::memory::DeviceByte;
+use rayos_base::log::Level;
+use rayos_base::sync::IrqLock;
+use rayos_drivers::acpi::{Acpi, PowerOff, Register, Reset, Space};
+use rayos_platform::arch::{cpu, port};
+use rayos_platform::memory::DeviceByte;
 use spin::Once;
 
 /// A register as it can be written at any time, a panic included.
@@ -115,7 +115,7 @@ pub fn power_off() -> ! {
         None => {}
     }
     give_time();
-    crate::drivers::serial::write_in_emergency(b"\r\ncannot power off this machine; halted\r\n");
+    rayos_drivers::serial::write_in_emergency(b"\r\ncannot power off this machine; halted\r\n");
     cpu::halt_forever()
 }
 

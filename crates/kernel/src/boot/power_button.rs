@@ -3,9 +3,9 @@
 use super::control;
 use super::interrupt_lines::route_line;
 use super::notes::{Missing, note};
-use crate::arch::port;
-use crate::drivers::acpi::{Acpi, PowerButton};
 use core::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use rayos_drivers::acpi::{Acpi, PowerButton};
+use rayos_platform::arch::port;
 use spin::Once;
 
 /// In the status and enable registers of fixed events (ACPI 6.5, 4.8.3.1).

@@ -1,8 +1,8 @@
 //! Reads PVH's start info (Xen `start_info.h`), as QEMU's `-kernel` passes it.
 
 use super::description::{BootError, Description, SettingsError};
-use crate::limits::COMMAND_LINE_MAX;
-use crate::memory::{Range, RangeKind};
+use rayos_base::limits::COMMAND_LINE_MAX;
+use rayos_platform::memory::{Range, RangeKind};
 
 const MAGIC: u32 = 0x336e_c578;
 const INFO_BYTES: usize = 56;
@@ -98,8 +98,8 @@ fn word(bytes: &[u8], offset: usize) -> Result<u64, BootError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::boot_inputs::Measured;
-    use crate::base::prng::Prng;
+    use rayos_base::boot_inputs::Measured;
+    use rayos_base::prng::Prng;
     use std::vec::Vec;
 
     const MAP_AT: u64 = 56;

@@ -6,30 +6,30 @@ use super::interrupt_lines::route;
 use super::machine::Metal;
 use super::notes::{CRASH_GUARD, LOG, Missing, TRACE, log, note};
 use super::{control, cores, devices, loader, power, pvh, screen, tpm, watchdog};
-use crate::arch::{
-    apic, clock, context, core_local, cpu, gdt, interrupts, io_apic, pic, translations, traps,
-    vectors,
-};
-use crate::base::boot_inputs::{BootInputs, Measured};
-use crate::base::config::Config;
-use crate::base::contention;
-use crate::base::last_panic::LastPanic;
-use crate::base::late::Late;
-use crate::base::log::Level;
-use crate::base::machine::BootView;
-use crate::base::sync::IrqLock;
-use crate::base::time::Instant;
-use crate::base::token::{self, Token};
-use crate::base::trace::Kind;
-use crate::base::wall_time::WallTime;
-use crate::drivers::acpi::{Acpi, AcpiError, IoApic};
-use crate::drivers::{rtc, serial};
-use crate::limits::LARGE_STACK_BYTES;
-use crate::memory::stacks::Stack;
-use crate::memory::{self, image, physical, relic};
+use crate::config::BootView;
+use crate::config::Config;
 use crate::{failure, sched};
 use bootloader_api::BootInfo;
 use core::sync::atomic::Ordering::{Relaxed, Release};
+use rayos_base::boot_inputs::{BootInputs, Measured};
+use rayos_base::contention;
+use rayos_base::last_panic::LastPanic;
+use rayos_base::late::Late;
+use rayos_base::limits::LARGE_STACK_BYTES;
+use rayos_base::log::Level;
+use rayos_base::sync::IrqLock;
+use rayos_base::time::Instant;
+use rayos_base::token::{self, Token};
+use rayos_base::trace::Kind;
+use rayos_base::wall_time::WallTime;
+use rayos_drivers::acpi::{Acpi, AcpiError, IoApic};
+use rayos_drivers::{rtc, serial};
+use rayos_platform::arch::{
+    apic, clock, context, core_local, cpu, gdt, interrupts, io_apic, pic, translations, traps,
+    vectors,
+};
+use rayos_platform::memory::stacks::Stack;
+use rayos_platform::memory::{self, image, physical, relic};
 
 /// What the first steps hand to those that run on the kernel's own stack.
 pub(super) struct Found {

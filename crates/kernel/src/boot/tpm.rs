@@ -1,12 +1,12 @@
 //! Finds the TPM that the ACPI tables describe.
 
 use super::notes::{Missing, note};
-use crate::base::config::Config;
-use crate::base::tpm::TpmPort;
-use crate::drivers::acpi::Acpi;
-use crate::drivers::tpm::{self, REGISTERS_ADDRESS, REGISTERS_BYTES};
-use crate::memory::DeviceRegisters;
+use crate::config::Config;
 use alloc::boxed::Box;
+use rayos_base::tpm::TpmPort;
+use rayos_drivers::acpi::Acpi;
+use rayos_platform::memory::DeviceRegisters;
+use rayos_tpm::{REGISTERS_ADDRESS, REGISTERS_BYTES};
 
 /// Maps it and looks whether it is there; commands come later.
 pub fn start(
@@ -26,7 +26,7 @@ pub fn start(
             return None;
         }
     };
-    match tpm::open(registers, &table) {
+    match rayos_tpm::open(registers, &table) {
         Ok(port) => Some(port),
         Err(reason) => {
             note(missing, "tpm", reason);

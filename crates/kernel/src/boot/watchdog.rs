@@ -7,12 +7,12 @@
 
 use super::control;
 use super::notes::log;
-use crate::arch::{clock, core_local};
-use crate::base::log::Level;
-use crate::base::time::Duration;
 use crate::failure;
-use crate::limits::STACK_BYTES;
 use crate::sched::{self, PRIORITY_WATCHDOG, Spawn};
+use rayos_base::limits::STACK_BYTES;
+use rayos_base::log::Level;
+use rayos_base::time::Duration;
+use rayos_platform::arch::{clock, core_local};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// A tick has a budget of milliseconds, but a starved virtual machine can need seconds for it.

@@ -2,12 +2,12 @@
 
 use super::Facts;
 use super::reader::{DIRECTORY, Directory, SECRET_FILE};
-use crate::base::digest::parse_hex;
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use rayos_base::digest::parse_hex;
 use rayos_tls::{Authority, Certificate, Config, Provider, Roots, TlsError};
 
 const ROOTS_FILE: &str = "roots.pem";

@@ -2,15 +2,16 @@
 
 use super::Certificates;
 use super::bundle::Bundle;
-use crate::base::digest::Hex;
-use crate::base::report::Report;
-use crate::base::time::Duration;
-use crate::base::wall_time::WallTime;
 use crate::net::network::Network;
 use crate::subsystem::*;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
+use rayos_base::digest::Hex;
+use rayos_base::oneshot::question;
+use rayos_base::report::Report;
+use rayos_base::time::Duration;
+use rayos_base::wall_time::WallTime;
 use rayos_tls::Certificate;
 
 /// Longer than two loads wait for a disk.

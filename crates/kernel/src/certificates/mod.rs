@@ -10,21 +10,22 @@ mod bundle;
 mod commands;
 mod reader;
 
-use crate::base::job::Order;
-use crate::base::log::Level;
-use crate::base::measurement::{Value, Visit, hand_out};
-use crate::base::time::{Duration, Instant};
 use crate::cluster::Cluster;
 use crate::net::network::Network;
 use crate::net::tls::{NODE_TLS_PORT, TlsPort};
 use crate::storage::Storage;
-use crate::subsystem::{Answer, Around, Entry, Reply, Subsystem};
+use crate::subsystem::{Around, Entry, Subsystem};
 use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bundle::{Bundle, Sources};
+use rayos_base::job::Order;
+use rayos_base::log::Level;
+use rayos_base::measurement::{Value, Visit, hand_out};
+use rayos_base::oneshot::{Answer, Reply};
+use rayos_base::time::{Duration, Instant};
 use rayos_tls::{Provider, TlsError, is_server_name};
 use reader::{Directory, Reader};
 

@@ -1,15 +1,15 @@
 //! Reads the directory `tls`, and saves a single node's secret there.
 
 use super::{TLS_FILES_BYTES_MAX, TLS_FILES_MAX};
-use crate::base::digest::Hex;
-use crate::base::time::{Duration, Instant};
 use crate::storage::Storage;
-use crate::storage::fat::FatError;
-use crate::storage::files::{Act, FileWork, Files, listing};
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
+use rayos_base::digest::Hex;
+use rayos_base::time::{Duration, Instant};
+use rayos_fat::FatError;
+use rayos_fat::files::{Act, FileWork, Files, listing};
 
 pub const DIRECTORY: &str = "tls";
 pub const SECRET_FILE: &str = "authority.secret";

@@ -2,10 +2,10 @@
 
 use super::Cluster;
 use super::echo::{ECHO_BYTES_LEAST, ECHO_PATIENCE};
-use super::transport::{CLUSTER_MESSAGE_BYTES_MAX, CLUSTER_PORT, PeerState};
-use crate::base::report::{Report, Value};
-use crate::base::time::Duration;
 use crate::subsystem::*;
+use rayos_base::report::{Report, Value};
+use rayos_base::time::Duration;
+use rayos_peer::{CLUSTER_MESSAGE_BYTES_MAX, CLUSTER_PORT, PeerState};
 
 const NODE: Word = Word::Number {
     least: 1,

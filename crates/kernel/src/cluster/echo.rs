@@ -3,11 +3,11 @@
 //! A question is a zero byte, a number and as many bytes as are to be carried; the answer is
 //! a one and the number.
 
-use super::transport::{CLUSTER_ECHOES_MAX, Channel, Refused, Transport};
-use crate::base::fixed::Vec;
-use crate::base::metric::Usage;
-use crate::base::time::{Duration, Instant};
-use crate::subsystem::Reply;
+use rayos_base::fixed::Vec;
+use rayos_base::metric::Usage;
+use rayos_base::oneshot::Reply;
+use rayos_base::time::{Duration, Instant};
+use rayos_peer::{CLUSTER_ECHOES_MAX, Channel, Refused, Transport};
 
 /// The transport gives a message up after a second, and the answer is another one.
 pub const ECHO_PATIENCE: Duration = Duration::from_secs(2);

@@ -1,13 +1,14 @@
 //! A machine that asks for the cluster key, and who waits for the outcome.
 
-use super::transport::{CLUSTER_PORT, Joiner, Outcome};
-use crate::base::tenant::Tenant;
-use crate::base::time::Instant;
 use crate::net::network::Network;
-use crate::net::packet::Endpoint;
 use crate::net::udp::UdpSocket;
-use crate::subsystem::{Around, Reply};
+use crate::subsystem::Around;
 use core::net::IpAddr;
+use rayos_base::oneshot::Reply;
+use rayos_base::tenant::Tenant;
+use rayos_base::time::Instant;
+use rayos_peer::{CLUSTER_PORT, Joiner, Outcome};
+use rayos_socket::packet::Endpoint;
 
 pub struct Guest {
     joiner: Joiner,

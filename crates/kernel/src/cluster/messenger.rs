@@ -1,32 +1,33 @@
 //! The transport in the kernel: its turn in a tick, datagrams and notices.
 
-use super::bulk::{self, Bulk};
 use super::echo::Echoes;
 use super::guest::Guest;
 use super::traces::{self, Entry as TracedEntry, Gathered, Known, Traces};
-use super::transport::{
-    CLUSTER_PORT, Channel, JoinToken, Joiner, Key, Outcome, PeerState, PeerView, Refused, Setup,
-    Transport,
-};
-use crate::base::digest::sha256;
-use crate::base::fixed::Text;
-use crate::base::log::Level;
-use crate::base::measurement::{Value, Visit, hand_out};
-use crate::base::metric::Usage;
-use crate::base::pause::PauseCursor;
-use crate::base::span::{Context, Spans, TraceId};
-use crate::base::time::{Duration, Instant};
 use crate::net::network::Network;
-use crate::net::segment::SendError;
 use crate::net::udp::UdpSocket;
-use crate::subsystem::{Around, Entry, Reply, Subsystem};
+use crate::subsystem::{Around, Entry, Subsystem};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use core::net::IpAddr;
+use rayos_base::digest::sha256;
+use rayos_base::fixed::Text;
+use rayos_base::log::Level;
+use rayos_base::measurement::{Value, Visit, hand_out};
+use rayos_base::metric::Usage;
+use rayos_base::oneshot::Reply;
+use rayos_base::pause::PauseCursor;
+use rayos_base::span::{Context, Spans, TraceId};
+use rayos_base::time::{Duration, Instant};
+use rayos_peer::bulk::{self, Bulk};
+use rayos_peer::{
+    CLUSTER_PORT, Channel, JoinToken, Joiner, Key, Outcome, PeerState, PeerView, Refused, Setup,
+    Transport,
+};
+use rayos_tcp::segment::SendError;
 
 pub const ENTRY: Entry = Entry {
     commands: &[super::commands::ROWS],
-    limits: &[super::transport::OWN, traces::OWN, bulk::OWN],
+    limits: &[rayos_peer::OWN, traces::OWN, bulk::OWN],
     ..Entry::of(|around| Box::new(Cluster::new(around)))
 };
 

@@ -6,11 +6,6 @@
 //! a key, and nothing from before can be replayed.
 
 use super::Cluster;
-use super::transport::cipher::{self, Key, TAG_BYTES};
-use super::transport::window::Window;
-use super::transport::{Channel, PeerState};
-use crate::base::digest::sha256;
-use crate::base::time::{Duration, Instant};
 use crate::net::fabric::LANES;
 use crate::net::fabric::tunnel::{OverlayHost, SEAL_BYTES, Seal};
 use crate::net::network::Network;
@@ -21,6 +16,11 @@ use alloc::rc::Rc;
 use alloc::vec::Vec;
 use core::cell::RefCell;
 use core::net::{IpAddr, Ipv4Addr};
+use rayos_base::digest::sha256;
+use rayos_base::time::{Duration, Instant};
+use rayos_peer::cipher::{self, Key, TAG_BYTES};
+use rayos_peer::window::Window;
+use rayos_peer::{Channel, PeerState};
 use serde::{Deserialize, Serialize};
 
 pub const ENTRY: Entry = Entry::of(|_| Box::<Overlays>::default());

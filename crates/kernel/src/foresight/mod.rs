@@ -14,16 +14,18 @@ use self::health::inject::Injection;
 use self::predict::Predictor;
 use self::predict::resources::{CONNECTIONS, CONTAINER_CPU, MEMORY, Totals};
 use self::recover::Recovery;
-use crate::base::foresight_settings::Reserve;
-use crate::base::log::Level;
-use crate::base::measurement::Visit;
-use crate::base::metric::Usage;
-use crate::base::time::{Duration, Instant};
-use crate::mesh::gateway::Gateway;
+use crate::config::foresight::Reserve;
+use crate::mesh::gateway::Mesh;
 use crate::net::network::Network;
-use crate::subsystem::{Answer, Around, Entry, Failure, Subsystem};
+use crate::subsystem::{Around, Entry, Subsystem};
 use crate::workloads::containers::Containers;
 use alloc::boxed::Box;
+use rayos_base::failure::Failure;
+use rayos_base::log::Level;
+use rayos_base::measurement::Visit;
+use rayos_base::metric::Usage;
+use rayos_base::oneshot::Answer;
+use rayos_base::time::{Duration, Instant};
 
 /// Between two samples.
 pub const PERIOD: Duration = Duration::from_secs(5);
@@ -122,7 +124,7 @@ impl Foresight {
         (restraint.reserve_bytes, restraint.reserve_cpu_percent) = (bytes, cpu_percent);
         let table = around.get::<Network>().tcp().view().connections;
         let free = table.capacity.saturating_sub(table.used.unwrap_or(0));
-        let gateway = around.get_mut::<Gateway>();
+        let gateway = &mut around.get_mut::<Mesh>().gateway;
         let room = (free + gateway.idle.len() as u64).saturating_sub(connections);
         gateway.idle.most = (connections > 0).then_some(room as usize);
     }

@@ -1,11 +1,12 @@
 //! Tables of the back ends of all load balancers, or of all services.
 
-use super::backend::Backend;
-use super::group::Group;
-use super::probe::Check;
-use crate::base::report::Report;
-use crate::subsystem::{Around, Call, Failure, Subsystem};
+use crate::subsystem::{Around, Call, Subsystem};
 use alloc::string::{String, ToString};
+use rayos_base::failure::Failure;
+use rayos_base::report::Report;
+use rayos_proxy::backend::Backend;
+use rayos_proxy::group::Group;
+use rayos_proxy::probe::Check;
 
 /// A subsystem that has groups of back ends, each with a name.
 pub trait Groups: Subsystem {

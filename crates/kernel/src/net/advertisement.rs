@@ -3,10 +3,10 @@
 //! Prefixes and name servers that cannot be what they are said to be are left out here.
 //! The hop limit is ignored: a low one would cut us off.
 
-use super::address::{is_link_local, is_routable};
-use crate::base::fixed::Vec;
-use crate::limits::{ROUTER_NAME_SERVERS_MAX, ROUTER_PREFIXES_MAX};
 use core::net::Ipv6Addr;
+use rayos_base::fixed::Vec;
+use rayos_base::limits::{ROUTER_NAME_SERVERS_MAX, ROUTER_PREFIXES_MAX};
+use rayos_socket::address::{is_link_local, is_routable};
 use smoltcp::wire::{
     EthernetAddress, Icmpv6Packet, NdiscOption, NdiscOptionType, NdiscPrefixInfoFlags,
 };

@@ -5,10 +5,9 @@ use super::inlet::{Inlet, Place};
 use super::neighbours::Claim;
 use super::outlet::{Outlet, write_ethernet};
 use super::stack::ETHERNET_HEADER_BYTES;
-use crate::base::network_port::Offload;
-use crate::net::address::is_valid_source;
-use crate::net::dhcp;
 use core::net::{IpAddr, Ipv4Addr};
+use rayos_base::network_port::Offload;
+use rayos_socket::address::is_valid_source;
 use smoltcp::wire::{ArpOperation, ArpPacket, ArpRepr, EthernetAddress, EthernetProtocol};
 
 const NOBODY: EthernetAddress = EthernetAddress([0; 6]);
@@ -114,7 +113,7 @@ impl Inlet<'_> {
         };
         let has_client = self.step_dhcp(
             place.interface,
-            dhcp::Input::ArpSeen {
+            rayos_dhcp::Input::ArpSeen {
                 sender_mac: hardware.0,
                 sender_ip: source,
                 target_ip: target,

@@ -3,9 +3,9 @@
 //! The address is defended: all are told again whose it is, but not more often than every ten
 //! seconds, so that two that insist do not flood the link. DHCP clients look after theirs.
 
-use crate::base::time::{Duration, Instant};
 use core::fmt;
 use core::net::Ipv4Addr;
+use rayos_base::time::{Duration, Instant};
 use smoltcp::wire::EthernetAddress;
 
 const DEFEND_EVERY: Duration = Duration::from_secs(10);

@@ -1,7 +1,7 @@
 //! What has gone through an interface, and why packets were dropped.
 
-use crate::base::measurement::{Counted, Value};
 use core::ops::Index;
+use rayos_base::measurement::{Counted, Value};
 
 macro_rules! reasons {
     ($( $(#[doc = $text:literal])* $name:ident = $word:literal; )+) => {

@@ -1,13 +1,13 @@
 //! UDP for services: bind, send, take, release, close.
 
-use super::dhcp_link::write_udp;
+use super::dhcp::write_udp;
 use super::ip::HOP_LIMIT;
 use super::outlet::{Content, Outlet};
-use super::packet::{Endpoint, protocol};
-use super::segment::SendError;
 use super::udp::{Datagram, UdpError, UdpSocket};
-use crate::base::tenant::Tenant;
 use core::net::IpAddr;
+use rayos_base::tenant::Tenant;
+use rayos_socket::packet::{Endpoint, protocol};
+use rayos_tcp::segment::SendError;
 
 const UDP_HEADER_BYTES: usize = 8;
 

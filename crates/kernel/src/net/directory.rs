@@ -1,9 +1,9 @@
 //! Servers that register themselves: workloads write it, the mesh reads it.
 
-use super::packet::Endpoint;
 use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
+use rayos_socket::packet::Endpoint;
 
 /// The servers of each service, with their regions.
 pub type Listings = BTreeMap<String, Vec<(Endpoint, Option<String>)>>;

@@ -1,14 +1,16 @@
 //! Neighbour discovery: hosts and routers on a link (RFC 4861).
 
-use super::address::{ALL_NODES, ALL_ROUTERS, group_hardware, is_link_local, solicited_node};
 use super::advertisement::{Advertisement, hardware, visit_options};
 use super::inlet::{Inlet, Place};
 use super::ip::IpHeader;
 use super::neighbours::Claim;
 use super::outlet::{Content, Hop, Leg, Outlet};
-use super::packet::protocol;
-use super::segment::SendError;
 use core::net::{IpAddr, Ipv6Addr};
+use rayos_socket::address::{
+    ALL_NODES, ALL_ROUTERS, group_hardware, is_link_local, solicited_node,
+};
+use rayos_socket::packet::protocol;
+use rayos_tcp::segment::SendError;
 use smoltcp::phy::ChecksumCapabilities;
 use smoltcp::wire::{
     EthernetAddress, Icmpv6Message, Icmpv6Packet, Icmpv6Repr, NdiscNeighborFlags, NdiscOptionType,

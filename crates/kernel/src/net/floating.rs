@@ -12,14 +12,14 @@ use super::interface::LOOPBACK;
 use super::ip::IpHeader;
 use super::network::Network;
 use super::outlet::{Content, Outlet};
-use super::packet::protocol;
 use super::stack::ETHERNET_HEADER_BYTES;
 use super::transport;
-use crate::base::tenant::Tenant;
 use crate::subsystem::Around;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::net::IpAddr;
+use rayos_base::tenant::Tenant;
+use rayos_socket::packet::protocol;
 
 const HELD_BYTES_MAX: usize = 128 << 10;
 

@@ -1,8 +1,8 @@
 //! The remote port of a frame, for rights that are limited to some ports.
 
 use super::ip::IpHeader;
-use super::packet::{Direction, protocol};
 use super::stack::ETHERNET_HEADER_BYTES;
+use rayos_socket::packet::{Direction, protocol};
 use smoltcp::wire::{EthernetFrame, EthernetProtocol};
 
 /// No port, and in no range of ports.
@@ -42,7 +42,7 @@ pub fn others_port(frame: &[u8], direction: Direction) -> Option<u16> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::prng::Prng;
+    use rayos_base::prng::Prng;
     use std::vec::Vec;
 
     /// An IPv6 packet with that next header and payload, in a frame.

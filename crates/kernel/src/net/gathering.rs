@@ -5,13 +5,13 @@
 
 use super::outlet::{Hop, Leg, Outlet, write_ethernet};
 use super::ports::Ports;
-use super::tcp::Tcp;
-use crate::base::network_port::Frame;
-use crate::drivers::handlers::Operation;
-use crate::limits::NETWORK_PORTS_MAX;
+use crate::handlers::Operation;
 use crate::net::counters::DropReason;
-use crate::net::segment::{Departure, SendError};
 use alloc::vec::Vec;
+use rayos_base::limits::NETWORK_PORTS_MAX;
+use rayos_base::network_port::Frame;
+use rayos_tcp::Tcp;
+use rayos_tcp::segment::{Departure, SendError};
 use smoltcp::wire::{EthernetAddress, EthernetProtocol};
 
 #[derive(Default)]

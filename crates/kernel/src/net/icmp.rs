@@ -1,15 +1,15 @@
 //! ICMP of both versions: echo, errors sent and errors received.
 
-use super::address::is_valid_source;
 use super::inlet::{Inlet, Place};
 use super::ip::{HOP_LIMIT, IpHeader};
 use super::outlet::{Content, Hop, Leg, Outlet};
-use super::packet::{Endpoint, Quoted, protocol};
 use super::ping::EchoDue;
-use super::segment::SendError;
 use super::transport;
 use super::unreachable::Unreachable;
 use core::net::IpAddr;
+use rayos_socket::address::is_valid_source;
+use rayos_socket::packet::{Endpoint, Quoted, protocol};
+use rayos_tcp::segment::SendError;
 use smoltcp::wire::{Icmpv4Message, Icmpv6Message, Icmpv6Packet};
 
 const ICMP_HEADER_BYTES: usize = 8;

@@ -1,27 +1,26 @@
 //! The way in: from a frame to the protocol that takes it, without copying.
 
-use super::address::is_valid_source;
-use super::carrier::Carrier;
 use super::counters::DropReason;
-use super::dhcp;
-use super::firewall::Verdict;
 use super::frame_port::others_port;
 use super::icmp::Trouble;
 use super::interface::{Interface, LOOPBACK, Medium};
 use super::ip::{CONGESTION_MARKED, IpError, IpHeader};
 use super::outlet::Outlet;
-use super::packet::{Direction, Endpoint, protocol};
 use super::reassembly::Taken;
-use super::segment::Arrival;
 use super::stack::ETHERNET_HEADER_BYTES;
-use super::tcp::Tcp;
 use super::transport::{self, Transport};
 use super::udp::{Datagram, UdpSocket};
-use crate::base::network_port::Checksums;
-use crate::base::tenant::Tenant;
-use crate::drivers::handlers::Operation;
+use crate::handlers::Operation;
 use core::net::IpAddr;
 use core::ops::Range;
+use rayos_base::network_port::Checksums;
+use rayos_base::tenant::Tenant;
+use rayos_firewall::Verdict;
+use rayos_socket::address::is_valid_source;
+use rayos_socket::carrier::Carrier;
+use rayos_socket::packet::{Direction, Endpoint, protocol};
+use rayos_tcp::Tcp;
+use rayos_tcp::segment::Arrival;
 use smoltcp::wire::{EthernetAddress, EthernetFrame, EthernetProtocol};
 
 /// The interface that a packet came in on, and how it came.
@@ -54,9 +53,9 @@ pub(super) struct Kept {
 pub struct Inlet<'a> {
     pub out: Outlet<'a>,
     pub tcp: &'a mut Tcp,
-    pub dhcp: &'a mut dhcp::Clients,
+    pub dhcp: &'a mut rayos_dhcp::Clients,
     /// Empty between two steps; too large for a stack.
-    pub dhcp_outputs: &'a mut dhcp::Outputs,
+    pub dhcp_outputs: &'a mut rayos_dhcp::Outputs,
 }
 
 impl Inlet<'_> {
@@ -434,13 +433,13 @@ impl Inlet<'_> {
         window: Range<usize>,
     ) -> Fate {
         let (local, remote) = ends;
-        let is_dhcp = local.port == dhcp::CLIENT_PORT && place.interface != LOOPBACK;
+        let is_dhcp = local.port == rayos_dhcp::CLIENT_PORT && place.interface != LOOPBACK;
         if let (true, IpAddr::V4(address)) = (is_dhcp, remote.address) {
-            let sender = dhcp::Sender {
+            let sender = rayos_dhcp::Sender {
                 hardware_address: place.from.0,
                 address,
             };
-            let input = dhcp::Input::Datagram {
+            let input = rayos_dhcp::Input::Datagram {
                 bytes: data,
                 sender,
             };

@@ -1,16 +1,16 @@
 //! Interfaces with their addresses, counters and tenants.
 
-use super::address::{
-    ALL_NODES, ALL_SYSTEMS, MDNS_GROUP, Prefix, group_hardware, is_link_local, solicited_node,
-};
 use super::counters::InterfaceCounters;
 use super::routers::Router;
 use super::slaac::Slaac;
-use crate::base::fixed::{Full, Text, Vec};
-use crate::base::tenant::Tenant;
-use crate::base::time::Instant;
-use crate::limits::{INTERFACES_MAX, IPV4_ADDRESSES_MAX, NETWORK_PORTS_MAX};
 use core::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use rayos_base::fixed::{Full, Text, Vec};
+use rayos_base::limits::{INTERFACES_MAX, IPV4_ADDRESSES_MAX, NETWORK_PORTS_MAX};
+use rayos_base::tenant::Tenant;
+use rayos_base::time::Instant;
+use rayos_socket::address::{
+    ALL_NODES, ALL_SYSTEMS, MDNS_GROUP, Prefix, group_hardware, is_link_local, solicited_node,
+};
 use smoltcp::wire::EthernetAddress;
 
 /// The interface that leads back to this machine; always the first of the table.

@@ -1,8 +1,8 @@
 //! IP headers of both versions, read into one form and written from one.
 
-use super::checksum::checksum;
-use crate::limits::EXTENSION_HEADERS_MAX;
 use core::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use rayos_base::limits::EXTENSION_HEADERS_MAX;
+use rayos_socket::checksum::checksum;
 use smoltcp::wire::{
     IpProtocol, Ipv4Packet, Ipv6ExtHeader, Ipv6FragmentHeader, Ipv6OptionFailureType,
     Ipv6OptionsIterator, Ipv6Packet,
@@ -272,7 +272,7 @@ impl NewHeader {
             (IpAddr::V6(source), IpAddr::V6(destination)) => {
                 self.emit_ipv6(source, destination, buffer);
             }
-            _ => crate::invariant!(false, "a packet with addresses of two families"),
+            _ => invariant!(false, "a packet with addresses of two families"),
         }
     }
 

@@ -1,11 +1,11 @@
 //! The firewall rules that a node has again after a reboot.
 
-use super::firewall::words::parse_rule;
 use super::network::Network;
 use crate::subsystem::{Around, Saved};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
+use rayos_firewall::words::parse_rule;
 
 const LIST: &str = "firewall";
 

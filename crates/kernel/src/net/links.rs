@@ -1,22 +1,22 @@
 //! Ports that come and go, and their interfaces.
 
-use super::address::Prefix;
 use super::counters::{DropReason, InterfaceCounters};
-use super::dhcp::{self, Identity};
 use super::interface::{Interface, Medium};
 use super::network::Network;
-use super::packet::Direction;
 use super::ports::Ports;
 use super::routes::{RouteEntry, RouteSource};
 use super::slaac::Slaac;
-use crate::base::config::AddressSource;
-use crate::base::fixed::{Full, Text, Vec};
-use crate::base::network_port::PortFacts;
-use crate::base::tenant::Tenant;
-use crate::base::time::{Duration, Instant};
-use crate::drivers::handlers::DeviceHandlers;
-use crate::limits::NETWORK_PORTS_MAX;
+use crate::config::AddressSource;
+use crate::handlers::DeviceHandlers;
 use core::net::{IpAddr, Ipv4Addr};
+use rayos_base::fixed::{Full, Text, Vec};
+use rayos_base::limits::NETWORK_PORTS_MAX;
+use rayos_base::network_port::PortFacts;
+use rayos_base::tenant::Tenant;
+use rayos_base::time::{Duration, Instant};
+use rayos_dhcp::Identity;
+use rayos_socket::address::Prefix;
+use rayos_socket::packet::Direction;
 use smoltcp::wire::EthernetAddress;
 
 /// The port whose address is configured.
@@ -73,7 +73,7 @@ impl Network {
         interface.is_primary = true;
         if let Some(own) = self.fixed_address(port) {
             let kept = interface.ipv4.push(own);
-            crate::invariant!(kept.is_ok(), "a new interface has no room for an address");
+            invariant!(kept.is_ok(), "a new interface has no room for an address");
         }
         // More ports than interfaces: the rest stays without, and is counted.
         if let Ok(index) = self.stack.interfaces.add(interface) {
@@ -112,7 +112,7 @@ impl Network {
         self.dhcp.add(index, &name, tenant, identity, seed)?;
         self.stack.firewall.set_dhcp_client(index, true);
         // Without a link it has nothing to send yet.
-        let start = dhcp::Input::Start { remembered: None };
+        let start = rayos_dhcp::Input::Start { remembered: None };
         self.dhcp
             .step(index, Instant::ZERO, start, &mut self.dhcp_outputs);
         Ok(())
@@ -182,7 +182,7 @@ impl Network {
             known.slaac.on_link_up(now, known.hardware, spread);
             let own = known.ipv4.clone();
             let mut inlet = self.inlet(now, ports, handlers);
-            let has_client = inlet.step_dhcp(index, dhcp::Input::LinkUp);
+            let has_client = inlet.step_dhcp(index, rayos_dhcp::Input::LinkUp);
             for prefix in own.iter().filter(|_| !has_client) {
                 if let IpAddr::V4(address) = prefix.address {
                     inlet.out.announce_by_arp(index, address);
@@ -209,7 +209,7 @@ impl Network {
             known.changed_at = Some(now);
             known.slaac.on_link_down();
             let mut inlet = self.inlet(now, ports, handlers);
-            inlet.step_dhcp(index, dhcp::Input::LinkDown);
+            inlet.step_dhcp(index, rayos_dhcp::Input::LinkDown);
             while let Some(waiting) = inlet.out.stack.neighbours.forget_one(index) {
                 if let Some(waiting) = waiting {
                     let reason = DropReason::LinkDown;
@@ -220,11 +220,11 @@ impl Network {
         }
     }
 
-    fn list_of(&self, port: usize) -> Vec<usize, { crate::limits::INTERFACES_MAX }> {
+    fn list_of(&self, port: usize) -> Vec<usize, { rayos_base::limits::INTERFACES_MAX }> {
         let mut list = Vec::new();
         for index in self.interfaces_of(port) {
             let kept = list.push(index);
-            crate::invariant!(kept.is_ok(), "more interfaces than there is room for");
+            invariant!(kept.is_ok(), "more interfaces than there is room for");
         }
         list
     }

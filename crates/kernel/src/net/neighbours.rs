@@ -8,15 +8,15 @@
 //! question gives way, for who is there answers within moments.
 //! Invariants: `keys` holds the hash of the entry at the same place.
 
-use super::carrier::Carrier;
-use crate::base::fixed::Table;
-use crate::base::metric::Usage;
-use crate::base::network_port::Offload;
-use crate::base::time::{Duration, Instant};
-use crate::base::token_bucket::TokenBucket;
-use crate::limits::{NEIGHBOURS_ASKED_MAX, NEIGHBOURS_MAX};
 use alloc::vec::Vec;
 use core::net::IpAddr;
+use rayos_base::fixed::Table;
+use rayos_base::limits::{NEIGHBOURS_ASKED_MAX, NEIGHBOURS_MAX};
+use rayos_base::metric::Usage;
+use rayos_base::network_port::Offload;
+use rayos_base::time::{Duration, Instant};
+use rayos_base::token_bucket::TokenBucket;
+use rayos_socket::carrier::Carrier;
 use smoltcp::wire::EthernetAddress;
 
 /// How long an answer is believed without a new one (RFC 4861 10, REACHABLE_TIME).

@@ -4,10 +4,7 @@
 //! Limits: `FRAMES_A_TICK_MAX` of each port a tick, ports in turn; the rest stays in
 //! the device, so a flood on one port or for one tenant does not stop the others.
 
-use super::address::Prefix;
-use super::carrier::Carrier;
 use super::conflict::Conflict;
-use super::dhcp;
 use super::directory::Directory;
 use super::fabric::Fabric;
 use super::inlet::Inlet;
@@ -19,18 +16,20 @@ use super::ports::Ports;
 use super::quic_sockets::QuicSockets;
 use super::services::ServiceHost;
 use super::stack::Stack;
-use super::tcp::Tcp;
 use super::tls::Tls;
-use crate::base::config::{AddressSource, HostName};
-use crate::base::fixed::{Full, Vec};
-use crate::base::network_port::PortFacts;
-use crate::base::service::ServiceSet;
-use crate::base::time::Instant;
-use crate::drivers::handlers::DeviceHandlers;
-use crate::limits::{FRAMES_A_TICK_MAX, LOOPBACK_FRAMES_MAX, NETWORK_PORTS_MAX, PINGS_MAX};
-use crate::subsystem::Reply;
+use crate::config::service::ServiceSet;
+use crate::config::{AddressSource, HostName};
+use crate::handlers::DeviceHandlers;
 use alloc::boxed::Box;
 use core::net::Ipv4Addr;
+use rayos_base::fixed::{Full, Vec};
+use rayos_base::limits::{FRAMES_A_TICK_MAX, LOOPBACK_FRAMES_MAX, NETWORK_PORTS_MAX, PINGS_MAX};
+use rayos_base::network_port::PortFacts;
+use rayos_base::oneshot::Reply;
+use rayos_base::time::Instant;
+use rayos_socket::address::Prefix;
+use rayos_socket::carrier::Carrier;
+use rayos_tcp::Tcp;
 
 /// What is known before there is a network.
 #[derive(Clone, Debug)]
@@ -60,9 +59,9 @@ pub struct Network {
     pub tls: Box<Tls>,
     pub quic: Box<QuicSockets>,
     pub mdns: Mdns,
-    pub(super) dhcp: dhcp::Clients,
+    pub(super) dhcp: rayos_dhcp::Clients,
     services: Box<ServiceHost>,
-    pub(super) dhcp_outputs: Box<dhcp::Outputs>,
+    pub(super) dhcp_outputs: Box<rayos_dhcp::Outputs>,
     pub(super) setup: Setup,
     /// What was last seen of each port.
     pub(super) known_ports: [Option<PortFacts>; NETWORK_PORTS_MAX],
@@ -92,9 +91,9 @@ impl Network {
             tls: Box::new(Tls::new(setup.tcp_buffer_bytes)),
             quic: Box::new(QuicSockets::new(setup.secret, setup.memory_bytes)),
             mdns: Mdns::default(),
-            dhcp: dhcp::Clients::new(),
+            dhcp: rayos_dhcp::Clients::new(),
             services: Box::new(ServiceHost::new(setup.services)),
-            dhcp_outputs: Box::new(dhcp::Outputs::new()),
+            dhcp_outputs: Box::new(rayos_dhcp::Outputs::new()),
             setup,
             known_ports: [None; NETWORK_PORTS_MAX],
             has_more: false,
@@ -150,7 +149,7 @@ impl Network {
         inlet.step_reassembly();
         inlet.step_pings();
         for interface in &inlet.dhcp.due(now) {
-            inlet.step_dhcp(*interface, dhcp::Input::Timer);
+            inlet.step_dhcp(*interface, rayos_dhcp::Input::Timer);
         }
         self.stack.firewall.step(now);
         let out = &mut Outlet {
@@ -269,11 +268,11 @@ impl Network {
         &mut self.tcp
     }
 
-    pub const fn dhcp(&self) -> &dhcp::Clients {
+    pub const fn dhcp(&self) -> &rayos_dhcp::Clients {
         &self.dhcp
     }
 
-    pub const fn firewall(&self) -> &super::firewall::Firewall {
+    pub const fn firewall(&self) -> &rayos_firewall::Firewall {
         &self.stack.firewall
     }
 
@@ -282,7 +281,7 @@ impl Network {
         self.stack.conflicts.take_news()
     }
 
-    pub fn firewall_mut(&mut self) -> &mut super::firewall::Firewall {
+    pub fn firewall_mut(&mut self) -> &mut rayos_firewall::Firewall {
         if let Some(fabric) = &mut self.fabric {
             fabric.recall_verdicts();
         }
@@ -309,7 +308,7 @@ impl Network {
         ports: &mut dyn Ports,
         handlers: &mut DeviceHandlers,
         interface: Option<usize>,
-        command: dhcp::Command,
+        command: rayos_dhcp::Command,
     ) -> Result<(), &'static str> {
         let mut result = Err("no DHCP client runs; it needs a network port and ip=dhcp");
         for index in 0..self.stack.interfaces.len() {

@@ -1,25 +1,25 @@
 //! The way out: a packet is built in its frame, checked and handed over.
 
-use super::address::group_hardware;
-use super::carrier::Carrier;
 use super::counters::DropReason;
 use super::fabric::{CARDS, POOL};
-use super::firewall::Verdict;
 use super::frame_port::others_port;
 use super::interface::{LOOPBACK, Medium};
 use super::ip::{Fragment, NewHeader};
 use super::neighbours::{Lookup, Waiting};
-use super::packet::{Direction, protocol};
 use super::ports::Ports;
-use super::segment::SendError;
 use super::stack::{ETHERNET_HEADER_BYTES, Stack};
 use super::transport::{self, Transport};
-use crate::base::network_port::{Frame, Offload, PortFacts};
-use crate::base::tenant::Tenant;
-use crate::base::time::Instant;
-use crate::drivers::handlers::{DeviceHandlers, Operation};
-use crate::limits::LOOPBACK_FRAMES_MAX;
+use crate::handlers::{DeviceHandlers, Operation};
 use core::net::IpAddr;
+use rayos_base::limits::LOOPBACK_FRAMES_MAX;
+use rayos_base::network_port::{Frame, Offload, PortFacts};
+use rayos_base::tenant::Tenant;
+use rayos_base::time::Instant;
+use rayos_firewall::Verdict;
+use rayos_socket::address::group_hardware;
+use rayos_socket::carrier::Carrier;
+use rayos_socket::packet::{Direction, protocol};
+use rayos_tcp::segment::SendError;
 use smoltcp::wire::{EthernetAddress, EthernetFrame, EthernetProtocol};
 
 /// What sending needs: the stack, the ports, the quotas and the time.

@@ -1,10 +1,10 @@
 //! Path MTUs that are lower than the interface's (RFC 1191, RFC 8201).
 
-use crate::base::metric::Usage;
-use crate::base::time::{Duration, Instant};
-use crate::limits::PATH_MTUS_MAX;
 use alloc::vec::Vec;
 use core::net::IpAddr;
+use rayos_base::limits::PATH_MTUS_MAX;
+use rayos_base::metric::Usage;
+use rayos_base::time::{Duration, Instant};
 
 /// Afterwards larger packets are tried again (RFC 1191 6.3).
 const BELIEVED_FOR: Duration = Duration::from_secs(600);

@@ -3,13 +3,13 @@
 //! Limits: `PINGS_MAX` at the same time. A reply counts once, and only when it
 //! comes from the host that was asked before its time is over.
 
-use crate::base::fixed::{Full, Handle, Pool, Vec};
-use crate::base::metric::Usage;
-use crate::base::tenant::Tenant;
-use crate::base::time::{Duration, Instant};
-use crate::limits::{PING_OUTSTANDING_MAX, PINGS_MAX};
 use crate::net::unreachable::Unreachable;
 use core::net::IpAddr;
+use rayos_base::fixed::{Full, Handle, Pool, Vec};
+use rayos_base::limits::{PING_OUTSTANDING_MAX, PINGS_MAX};
+use rayos_base::metric::Usage;
+use rayos_base::tenant::Tenant;
+use rayos_base::time::{Duration, Instant};
 
 /// What is asked for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -131,7 +131,7 @@ impl Pings {
         let mut ids: Vec<PingId, PINGS_MAX> = Vec::new();
         for (id, _) in self.pings.iter() {
             let kept = ids.push(id);
-            crate::invariant!(kept.is_ok(), "a pool holds more than its size");
+            invariant!(kept.is_ok(), "a pool holds more than its size");
         }
         for &id in &ids {
             if let Some(ping) = self.pings.get_mut(id)
@@ -251,7 +251,7 @@ impl Ping {
             at: now,
             is_answered: false,
         });
-        crate::invariant!(kept.is_ok(), "no room was made for a request");
+        invariant!(kept.is_ok(), "no room was made for a request");
         self.view.sent += 1;
         self.next_at = now + self.request.interval;
         Some(sequence)

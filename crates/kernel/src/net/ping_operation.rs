@@ -2,10 +2,10 @@
 
 use super::network::Network;
 use super::ping::{PingRequest, PingView};
-use crate::base::fixed::Full;
-use crate::base::report::{Report, Value};
-use crate::base::time::{Duration, Instant};
-use crate::subsystem::Reply;
+use rayos_base::fixed::Full;
+use rayos_base::oneshot::Reply;
+use rayos_base::report::{Report, Value};
+use rayos_base::time::{Duration, Instant};
 
 impl Network {
     /// Pings a host for somebody who waits for the figures.
@@ -18,7 +18,7 @@ impl Network {
         let full = "too many pings run; wait until one has ended";
         let id = self.start_ping(now, request).map_err(|Full| full)?;
         let kept = self.awaited_pings.push((reply, id));
-        crate::invariant!(kept.is_ok(), "more pings are awaited than run");
+        invariant!(kept.is_ok(), "more pings are awaited than run");
         Ok(())
     }
 

@@ -1,18 +1,19 @@
 //! Connects QUIC to its UDP sockets and to the workers.
 
-use super::http3::Http3;
 use super::network::Network;
 use super::outlet::Outlet;
-use super::packet::protocol;
-use super::quic::{Computed, Path, Quic};
 use super::tls::TLS_JOBS_MAX;
 use super::udp::{UdpError, UdpSocket};
-use crate::base::job::Order;
-use crate::base::tenant::Tenant;
-use crate::base::time::Duration;
-use crate::subsystem::{Answer, Around};
+use crate::subsystem::Around;
 use alloc::borrow::ToOwned;
 use alloc::vec::Vec;
+use rayos_base::job::Order;
+use rayos_base::oneshot::Answer;
+use rayos_base::tenant::Tenant;
+use rayos_base::time::Duration;
+use rayos_http::http3::Http3;
+use rayos_http::quic::{Computed, Path, Quic};
+use rayos_socket::packet::protocol;
 
 /// About what a key exchange and a signature take.
 const COST: Duration = Duration::from_micros(300);

@@ -4,14 +4,14 @@
 //! `REASSEMBLY_PIECES_MAX`. Pieces that overlap spoil their datagram: nothing of it
 //! is ever delivered, and its memory is free at once.
 
-use super::carrier::{Carrier, OwnFrames};
 use super::ip::{Fragment, IpHeader, NewHeader};
-use crate::base::fixed::{Table, Vec};
-use crate::base::metric::Usage;
-use crate::base::time::{Duration, Instant};
-use crate::limits::{DATAGRAM_BYTES_MAX, REASSEMBLIES_MAX, REASSEMBLY_PIECES_MAX};
 use core::net::IpAddr;
 use core::ops::Range;
+use rayos_base::fixed::{Table, Vec};
+use rayos_base::limits::{DATAGRAM_BYTES_MAX, REASSEMBLIES_MAX, REASSEMBLY_PIECES_MAX};
+use rayos_base::metric::Usage;
+use rayos_base::time::{Duration, Instant};
+use rayos_socket::carrier::{Carrier, OwnFrames};
 
 /// RFC 791 suggests 15 to 30 s, RFC 8200 demands 60 s; the memory is worth more.
 const WAIT_FOR: Duration = Duration::from_secs(30);
@@ -130,7 +130,7 @@ impl Reassembly {
             pieces: Vec::new(),
             carrier: Some(carrier),
         });
-        crate::invariant!(begun.is_ok(), "no room for a datagram though there was");
+        invariant!(begun.is_ok(), "no room for a datagram though there was");
         Some(self.datagrams.len() - 1)
     }
 

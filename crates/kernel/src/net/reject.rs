@@ -4,8 +4,8 @@ use super::icmp::Trouble;
 use super::inlet::{Inlet, Place};
 use super::ip::{HOP_LIMIT, IpHeader};
 use super::outlet::Content;
-use super::packet::protocol;
 use super::transport::Transport;
+use rayos_socket::packet::protocol;
 use smoltcp::wire::{TcpPacket, TcpSeqNumber};
 
 const TCP_HEADER_BYTES: usize = 20;

@@ -6,12 +6,12 @@
 //!
 //! Limits: `ROUTERS_MAX`; `ROUTER_PREFIXES_MAX` and `ROUTER_NAME_SERVERS_MAX` of each.
 
-use super::address::Prefix;
 use super::advertisement::{ADDRESS_PREFIX, Advertisement};
-use crate::base::fixed::{Full, Vec};
-use crate::base::time::{Duration, Instant};
-use crate::limits::{ROUTER_NAME_SERVERS_MAX, ROUTER_PREFIXES_MAX, ROUTERS_MAX};
 use core::net::{IpAddr, Ipv6Addr};
+use rayos_base::fixed::{Full, Vec};
+use rayos_base::limits::{ROUTER_NAME_SERVERS_MAX, ROUTER_PREFIXES_MAX, ROUTERS_MAX};
+use rayos_base::time::{Duration, Instant};
+use rayos_socket::address::Prefix;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct RouterPrefix {
@@ -270,7 +270,7 @@ fn push_newest<T, const N: usize>(list: &mut Vec<T, N>, item: T) {
         list.remove(0);
     }
     let kept = list.push(item);
-    crate::invariant!(kept.is_ok(), "no room was made in a list");
+    invariant!(kept.is_ok(), "no room was made in a list");
 }
 
 /// Says whether there was something to remove.

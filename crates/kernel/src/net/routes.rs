@@ -1,10 +1,10 @@
 //! The routing table: the longest matching prefix wins.
 
-use super::address::Prefix;
-use crate::base::fixed::{Full, Table};
-use crate::base::metric::Usage;
-use crate::limits::ROUTES_MAX;
 use core::net::IpAddr;
+use rayos_base::fixed::{Full, Table};
+use rayos_base::limits::ROUTES_MAX;
+use rayos_base::metric::Usage;
+use rayos_socket::address::Prefix;
 
 /// Who told us about a route.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -1,16 +1,16 @@
 //! TCP segments on their way out; rows are cut by the device, or here.
 
-use super::checksum::Sum;
 use super::counters::DropReason;
 use super::ip::{HOP_LIMIT, NewHeader};
 use super::outlet::{Content, Leg, Outlet};
-use super::packet::protocol;
-use super::segment::{Departure, Route, SegmentSink, SendError};
 use super::stack::ETHERNET_HEADER_BYTES;
-use crate::base::network_port::{Offload, PortFacts};
-use crate::base::tenant::Tenant;
-use crate::limits::TCP_CHUNK_BYTES;
 use core::net::IpAddr;
+use rayos_base::limits::TCP_CHUNK_BYTES;
+use rayos_base::network_port::{Offload, PortFacts};
+use rayos_base::tenant::Tenant;
+use rayos_socket::checksum::Sum;
+use rayos_socket::packet::protocol;
+use rayos_tcp::segment::{Departure, Route, SegmentSink, SendError};
 
 /// Bytes of a TCP header without options; with all of them.
 const TCP_HEADER_BYTES: usize = 20;
@@ -81,12 +81,6 @@ impl SegmentSink for Outlet<'_> {
             start = end;
         }
         Ok(())
-    }
-}
-
-impl PortFacts {
-    const fn cuts_segments(&self) -> bool {
-        self.segments_bytes_max > 0 && self.completes_checksums
     }
 }
 

@@ -1,24 +1,25 @@
 //! The network as the kernel's services see it: streams and datagrams.
 
-use super::address::Prefix;
-use super::datagram_sockets::{Datagrams, SocketId};
-use super::dhcp::Addresses;
-use super::http3::Http3Streams;
 use super::network::Network;
 use super::outlet::{Hop, Outlet};
-use super::packet::{Endpoint, protocol};
 use super::ports::Ports;
-use super::segment::SegmentSink;
-use super::stream::{ServicePorts, Streams, TcpStreams};
 use super::tls::{TlsPort, TlsStreams};
 use super::udp::{Datagram, UdpError, UdpSocket};
-use crate::base::fixed::{Full, Vec};
-use crate::base::tenant::Tenant;
-use crate::base::time::{Duration, Instant};
-use crate::drivers::handlers::DeviceHandlers;
-use crate::limits::NAME_SERVERS_MAX;
+use crate::handlers::DeviceHandlers;
 use core::cell::RefCell;
 use core::net::IpAddr;
+use rayos_base::fixed::{Full, Vec};
+use rayos_base::limits::NAME_SERVERS_MAX;
+use rayos_base::tenant::Tenant;
+use rayos_base::time::{Duration, Instant};
+use rayos_dhcp::Addresses;
+use rayos_http::http3::Http3Streams;
+use rayos_socket::address::Prefix;
+use rayos_socket::datagram::{Datagrams, SocketId};
+use rayos_socket::packet::{Endpoint, protocol};
+use rayos_socket::stream::Streams;
+use rayos_tcp::segment::SegmentSink;
+use rayos_tcp::{ServicePorts, TcpStreams};
 
 const NOT_OPENED: &str = "the port cannot be opened; see net sockets and firewall list";
 

@@ -3,13 +3,13 @@
 //! Invariants: an address is used only after nobody on the link has defended it;
 //! preferred lifetimes are at most valid lifetimes.
 
-use super::address::{is_link_local, stable_address};
 use super::advertisement::{ADDRESS_PREFIX, Advertisement};
 use super::routers::{Router, Routers, remove, until};
-use crate::base::fixed::Vec;
-use crate::base::time::{Duration, Instant};
-use crate::limits::IPV6_ADDRESSES_MAX;
 use core::net::Ipv6Addr;
+use rayos_base::fixed::Vec;
+use rayos_base::limits::IPV6_ADDRESSES_MAX;
+use rayos_base::time::{Duration, Instant};
+use rayos_socket::address::{is_link_local, stable_address};
 use smoltcp::wire::EthernetAddress;
 
 /// Time for a defence of an address (RFC 4861 10, RETRANS_TIMER).

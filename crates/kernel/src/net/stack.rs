@@ -1,28 +1,28 @@
 //! The state of the stack below TCP.
 
-use super::carrier::{Carrier, OwnFrames, OwnMemory};
 use super::conflict::Conflicts;
 use super::counters::{DropReason, Protocols};
 use super::fabric::Junction;
-use super::firewall::Firewall;
 use super::floating::Floating;
 use super::gathering::Gathering;
 use super::interface::{Interfaces, LOOPBACK};
 use super::neighbours::Neighbours;
-use super::packet::Direction;
 use super::path_mtu::PathMtus;
 use super::ping::Pings;
 use super::reassembly::Reassembly;
 use super::routes::Routes;
 use super::stations::Stations;
 use super::udp::Udp;
-use crate::base::prng::Prng;
-use crate::base::tenant::Tenant;
-use crate::base::token_bucket::TokenBucket;
-use crate::limits::{
+use rayos_base::limits::{
     DATAGRAM_BYTES_MAX, ICMP_ERRORS_PER_S, LOOPBACK_FRAME_BYTES, LOOPBACK_FRAMES_MAX,
     REASSEMBLIES_MAX,
 };
+use rayos_base::prng::Prng;
+use rayos_base::tenant::Tenant;
+use rayos_base::token_bucket::TokenBucket;
+use rayos_firewall::Firewall;
+use rayos_socket::carrier::{Carrier, OwnFrames, OwnMemory};
+use rayos_socket::packet::Direction;
 
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;

@@ -2,16 +2,16 @@
 //!
 //! Limits: `STATIONS_MAX`, and `STATION_FRAMES_MAX` frames that wait for each; more are dropped and counted.
 
-use super::carrier::Carrier;
 use super::network::Network;
 use super::ports::Ports;
-use crate::base::metric::Usage;
-use crate::base::network_port::{Checksums, Frame, NetworkPort, Offload};
-use crate::base::time::Instant;
-use crate::drivers::handlers::DeviceHandlers;
-use crate::limits::NETWORK_PORTS_MAX;
+use crate::handlers::DeviceHandlers;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
+use rayos_base::limits::NETWORK_PORTS_MAX;
+use rayos_base::metric::Usage;
+use rayos_base::network_port::{Checksums, Frame, NetworkPort, Offload};
+use rayos_base::time::Instant;
+use rayos_socket::carrier::Carrier;
 use smoltcp::wire::{EthernetAddress, EthernetFrame};
 
 limits! {

@@ -1,19 +1,19 @@
 //! What the stack does when time has passed.
 
-use super::address::Prefix;
 use super::counters::DropReason;
 use super::icmp::Trouble;
 use super::inlet::{Inlet, Place};
 use super::neighbours::Overdue;
-use super::packet::{Direction, Endpoint, protocol};
 use super::routes::{RouteEntry, RouteSource};
-use super::segment::SendError;
 use super::slaac::SlaacDue;
 use super::stack::ETHERNET_HEADER_BYTES;
 use super::transport;
 use super::unreachable::Unreachable;
-use crate::base::fixed::Full;
 use core::net::{IpAddr, Ipv6Addr};
+use rayos_base::fixed::Full;
+use rayos_socket::address::Prefix;
+use rayos_socket::packet::{Direction, Endpoint, protocol};
+use rayos_tcp::segment::SendError;
 use smoltcp::wire::EthernetAddress;
 
 impl Inlet<'_> {

@@ -1,11 +1,11 @@
 //! What stands behind an IP header: ports, flags, types, the checksum.
 
-use super::checksum::Sum;
 use super::ip::IpHeader;
-use super::packet::{Direction, Endpoint, PacketFacts, Quoted, protocol};
-use crate::base::network_port::Offload;
-use crate::base::tenant::Tenant;
 use core::net::IpAddr;
+use rayos_base::network_port::Offload;
+use rayos_base::tenant::Tenant;
+use rayos_socket::checksum::Sum;
+use rayos_socket::packet::{Direction, Endpoint, PacketFacts, Quoted, protocol};
 use smoltcp::wire::{Icmpv4Message, Icmpv6Message, Ipv4Packet, Ipv6Packet, TcpPacket, UdpPacket};
 
 /// Bytes of a quoted packet that are always there: its ports (RFC 792).

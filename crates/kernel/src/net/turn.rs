@@ -1,16 +1,16 @@
 //! The network's turn in a tick, and its entry in the roster.
 
-use super::address::Prefix;
 use super::network::{Network, Setup};
 use super::ports::Ports;
-use crate::base::log::Level;
-use crate::base::measurement::Visit;
-use crate::base::membership::CLUSTER_PREFIX;
-use crate::base::metric::Usage;
-use crate::base::network_port::NetworkPort;
-use crate::base::time::Instant;
 use crate::subsystem::{Around, Entry, Machine, Saved, Subsystem};
 use alloc::boxed::Box;
+use rayos_base::log::Level;
+use rayos_base::measurement::Visit;
+use rayos_base::membership::CLUSTER_PREFIX;
+use rayos_base::metric::Usage;
+use rayos_base::network_port::NetworkPort;
+use rayos_base::time::Instant;
+use rayos_socket::address::Prefix;
 
 /// The part that buffers of TCP connections get of the memory beyond what a small machine
 /// needs for the rest: a quarter of the heap, and less in a small machine.
@@ -25,8 +25,8 @@ pub const ENTRY: Entry = Entry {
         super::fabric::OWN,
         super::stations::OWN,
         super::tls::OWN,
-        super::quic::OWN,
-        super::http3::OWN,
+        rayos_http::quic::OWN,
+        rayos_http::http3::OWN,
     ],
     ..Entry::of(|around| {
         let mut network = Box::new(Network::new(setup(around)));

@@ -4,19 +4,19 @@
 //! Limits: `UDP_SOCKETS_MAX`, `UDP_QUEUE_MAX` a socket, `UDP_HELD_MAX` together, so
 //! that slow consumers cannot keep all the frames of a port.
 
-use super::carrier::Carrier;
-use super::packet::Endpoint;
-use crate::base::fixed::{Full, Handle, Pool};
-use crate::base::metric::Usage;
-use crate::base::prng::Prng;
-use crate::base::tenant::Tenant;
-use crate::base::time::Instant;
-use crate::limits::{UDP_HELD_MAX, UDP_QUEUE_MAX, UDP_SOCKETS_MAX};
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use core::fmt;
 use core::net::IpAddr;
 use core::ops::Range;
+use rayos_base::fixed::{Full, Handle, Pool};
+use rayos_base::limits::{UDP_HELD_MAX, UDP_QUEUE_MAX, UDP_SOCKETS_MAX};
+use rayos_base::metric::Usage;
+use rayos_base::prng::Prng;
+use rayos_base::tenant::Tenant;
+use rayos_base::time::Instant;
+use rayos_socket::carrier::Carrier;
+use rayos_socket::packet::Endpoint;
 
 /// The first port that a socket gets when it does not name one (RFC 6335).
 const EPHEMERAL_FIRST: u16 = 49_152;
@@ -248,7 +248,7 @@ impl Udp {
 
     /// Counts that a datagram's memory has gone back.
     pub fn on_released(&mut self) {
-        crate::invariant!(self.held > 0, "a datagram was released twice");
+        invariant!(self.held > 0, "a datagram was released twice");
         self.held -= 1;
     }
 

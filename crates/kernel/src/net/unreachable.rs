@@ -1,7 +1,7 @@
 //! Reasons why a packet of ours does not arrive.
 
-use super::segment::SendError;
-use super::tcp::End;
+use rayos_tcp::End;
+use rayos_tcp::segment::SendError;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Unreachable {

@@ -1,19 +1,19 @@
 //! What can be seen of the network.
 
-use super::address::is_link_local;
 use super::counters::{InterfaceCounters, Protocols};
 use super::interface::{Interface, LOOPBACK};
 use super::neighbours::NeighbourView;
 use super::network::Network;
 use super::routes::RouteEntry;
 use super::slaac::Slaac;
-use super::tcp::Tcp;
 use super::udp::UdpView;
-use crate::base::measurement::{Value, Visit, hand_out};
-use crate::base::metric::Usage;
-use crate::base::tenant::Tenant;
-use crate::limits::{INTERFACES_MAX, ROUTERS_MAX};
 use core::net::IpAddr;
+use rayos_base::limits::{INTERFACES_MAX, ROUTERS_MAX};
+use rayos_base::measurement::{Value, Visit, hand_out};
+use rayos_base::metric::Usage;
+use rayos_base::tenant::Tenant;
+use rayos_socket::address::is_link_local;
+use rayos_tcp::Tcp;
 
 /// The network, to be read.
 #[derive(Clone, Copy)]

@@ -9,6 +9,7 @@ mod observer;
 pub mod optimize;
 mod panel;
 pub mod profile;
+pub mod protobuf;
 pub mod refusals;
 pub mod threat;
 mod tracing;

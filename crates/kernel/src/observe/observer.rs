@@ -5,16 +5,16 @@
 use super::commands::metrics;
 use super::panel::PanelWriter;
 use super::refusals::Refusals;
-use crate::base::fixed::Text;
-use crate::base::log::Level;
-use crate::base::measurement::Visit;
-use crate::base::metric::Usage;
-use crate::base::span;
-use crate::base::time::Instant;
-use crate::drivers::input_queue::InputQueue;
 use crate::net::network::Network;
 use crate::subsystem::{Around, Entry, Route, Subsystem};
 use alloc::boxed::Box;
+use rayos_base::fixed::Text;
+use rayos_base::log::Level;
+use rayos_base::measurement::Visit;
+use rayos_base::metric::Usage;
+use rayos_base::span;
+use rayos_base::time::Instant;
+use rayos_drivers::input_queue::InputQueue;
 
 const LOG: Route = Route {
     path: "/log",

@@ -1,11 +1,11 @@
 //! What the panel of the virtual display says, put together once a second.
 
-use crate::arch::view::CpuView;
-use crate::base::fixed::Text;
-use crate::base::panel::{PanelItem, PanelItems};
-use crate::base::time::{Duration, Instant};
 use crate::subsystem::Around;
 use core::fmt;
+use rayos_base::fixed::Text;
+use rayos_base::panel::{PanelItem, PanelItems};
+use rayos_base::time::{Duration, Instant};
+use rayos_platform::arch::view::CpuView;
 
 const EVERY: Duration = Duration::from_secs(1);
 const MEBIBYTE: u64 = 1 << 20;

@@ -7,8 +7,8 @@
 //!
 //! Limits: one entry for each name of a limit.
 
-use crate::base::metric::Usage;
-use crate::base::time::{Duration, Instant};
+use rayos_base::metric::Usage;
+use rayos_base::time::{Duration, Instant};
 
 use alloc::vec::Vec;
 use core::fmt;
@@ -229,7 +229,7 @@ mod tests {
     #[test]
     fn every_hint_is_for_a_limit() {
         for (prefix, _) in SEE {
-            let mut limits = crate::limits::LIMITS.iter();
+            let mut limits = rayos_base::limits::LIMITS.iter();
             assert!(
                 limits.any(|limit| limit.name.starts_with(prefix)),
                 "{prefix}"

@@ -5,15 +5,15 @@
 use super::jobs;
 use super::table::{CURRENT, THREADS};
 use super::threads::reschedule;
-use crate::arch::{apic, clock, core_local, svm};
-use crate::base::time::{Duration, Instant};
-use crate::base::virtual_processor::{Doorbell, Exit, State, Ticks, VirtualProcessor};
-use crate::memory::guest::{GuestMemory, NO_MEMORY};
-use crate::memory::{self, SharedMemory};
 use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::sync::atomic::Ordering::Relaxed;
+use rayos_base::time::{Duration, Instant};
+use rayos_base::virtual_processor::{Doorbell, Exit, State, Ticks, VirtualProcessor};
+use rayos_platform::arch::{apic, clock, core_local, svm};
+use rayos_platform::memory::guest::{GuestMemory, NO_MEMORY};
+use rayos_platform::memory::{self, SharedMemory};
 use x86_64::instructions::interrupts::without_interrupts;
 
 /// How long an interrupt waits for a guest that cannot report its opening.
@@ -117,6 +117,6 @@ impl VirtualProcessor for Guest {
 impl Drop for Guest {
     fn drop(&mut self) {
         let released = memory::release_buffer(self.processor.take_buffer());
-        crate::invariant!(released.is_ok(), "a processor's pages came from elsewhere");
+        invariant!(released.is_ok(), "a processor's pages came from elsewhere");
     }
 }

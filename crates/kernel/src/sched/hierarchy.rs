@@ -3,11 +3,11 @@
 //! A core without tasks has no schedule, and only passes the calls on to `FixedPriority`.
 
 use super::policy::{FixedPriority, Policy, Runnable};
-use super::real_time::schedule::Schedule;
-use super::real_time::spec::{Band, NEVER};
 use super::threads::{PRIORITY_IDLE, PRIORITY_NORMAL};
-use crate::base::time::{Duration, Instant};
 use alloc::boxed::Box;
+use rayos_base::time::{Duration, Instant};
+use rayos_realtime::schedule::Schedule;
+use rayos_realtime::spec::{Band, NEVER};
 
 /// How soon an isolated core comes back to evict a thread whose stack it was still on.
 const EVICT_AFTER: Duration = Duration::from_micros(100);

@@ -5,12 +5,12 @@
 
 use super::table::{THREADS, Thread, ThreadId};
 use super::threads::{CORES, add_ready, notify, unpark};
-use crate::arch::core_local;
-use crate::limits::CORES_MAX;
 use core::sync::atomic::{
     AtomicBool,
     Ordering::{Relaxed, Release},
 };
+use rayos_base::limits::CORES_MAX;
+use rayos_platform::arch::core_local;
 
 static IS_ISOLATED: [AtomicBool; CORES_MAX] = [const { AtomicBool::new(false) }; _];
 

@@ -5,16 +5,16 @@
 //! A job that panics ends with its worker, and another worker takes its place.
 //! A tenant that has real-time tasks has their threads as its workers, and no others.
 
-use super::real_time::TaskId;
 use super::spawn::{Spawn, SpawnError, end, prepare};
 use super::table::{ThreadId, current};
 use super::threads::{PRIORITY_LOW, park, run_programs, unpark};
-use crate::arch::{clock, core_local};
-use crate::base::fixed::{Full, Vec};
-use crate::base::job::{EndedJob, Job, JobQueue, Order};
-use crate::base::sync::IrqLock;
-use crate::base::tenant::Tenant;
-use crate::limits::{JOBS_MAX, LARGE_STACK_BYTES, TENANTS_MAX, THREADS_MAX};
+use rayos_base::fixed::{Full, Vec};
+use rayos_base::job::{EndedJob, Job, JobQueue, Order};
+use rayos_base::limits::{JOBS_MAX, LARGE_STACK_BYTES, TENANTS_MAX, THREADS_MAX};
+use rayos_base::sync::IrqLock;
+use rayos_base::tenant::Tenant;
+use rayos_platform::arch::{clock, core_local};
+use rayos_realtime::TaskId;
 use spin::Once;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -101,7 +101,7 @@ fn start_worker(role: Role) -> Result<(), SpawnError> {
 fn add(thread: ThreadId, role: Role) {
     let job = None;
     let kept = JOBS.with(|jobs| jobs.workers.push(Worker { thread, role, job }));
-    crate::invariant!(kept.is_ok(), "more workers than threads");
+    invariant!(kept.is_ok(), "more workers than threads");
 }
 
 /// Registers a task's thread before it enters `run`.
@@ -191,7 +191,7 @@ fn on_ended(thread: ThreadId, ended: EndedJob) {
             jobs.queue.on_ended(tenant);
         }
         let kept = jobs.ended.push(ended);
-        crate::invariant!(kept.is_ok(), "more jobs have ended than were begun");
+        invariant!(kept.is_ok(), "more jobs have ended than were begun");
     });
     wake_loop();
 }

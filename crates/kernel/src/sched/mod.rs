@@ -3,7 +3,10 @@
 //! `policy` and `real_time` decide on plain data; `threads` carries the decisions out.
 
 pub mod policy;
+#[cfg(target_os = "none")]
 pub mod real_time;
+#[cfg(target_os = "none")]
+mod thread_metric;
 pub mod view;
 
 #[cfg(target_os = "none")]

@@ -1,8 +1,8 @@
 //! Scheduling policies: the interface, and fixed priorities.
 
-use crate::base::fixed::Vec;
-use crate::base::time::{Duration, Instant};
-use crate::limits::THREADS_MAX;
+use rayos_base::fixed::Vec;
+use rayos_base::limits::THREADS_MAX;
+use rayos_base::time::{Duration, Instant};
 
 /// A thread as policies see it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -4,12 +4,12 @@
 
 use super::spawn::{Spawn, spawn};
 use super::threads::{PRIORITY_LOW, yield_now};
-use crate::arch::core_local;
-use crate::base::job::{Poll, Polled};
-use crate::base::sync::IrqLock;
-use crate::limits::{CORES_MAX, STACK_BYTES};
 use alloc::vec::Vec;
 use core::sync::atomic::{AtomicU8, Ordering::Relaxed};
+use rayos_base::job::{Poll, Polled};
+use rayos_base::limits::{CORES_MAX, STACK_BYTES};
+use rayos_base::sync::IrqLock;
+use rayos_platform::arch::core_local;
 
 /// Work whose thread has not begun yet, with its core.
 static STARTING: IrqLock<Vec<(usize, Poll)>> = IrqLock::new(Vec::new());

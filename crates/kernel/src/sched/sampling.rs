@@ -6,17 +6,17 @@
 
 use super::table::CURRENT;
 use super::threads::{idle_slot, reschedule};
-use crate::arch::traps::TrapFrame;
-use crate::arch::{apic, backtrace, clock, core_local};
-use crate::base::contention::{self, LockWaits};
-use crate::base::prng::Prng;
-use crate::base::profiler::{Frames, Profiler, SampleRing, Taken, frame_of};
-use crate::base::symbols::{Symbols, SymbolsError};
-use crate::base::time::{Duration, Instant};
-use crate::limits::{CORES_MAX, SAMPLE_FRAMES_MAX};
-use crate::memory::{heap_samples, image, stacks};
 use core::cell::Cell;
 use core::sync::atomic::{AtomicU64, Ordering::*};
+use rayos_base::contention::{self, LockWaits};
+use rayos_base::limits::{CORES_MAX, SAMPLE_FRAMES_MAX};
+use rayos_base::prng::Prng;
+use rayos_base::profiler::{Frames, Profiler, SampleRing, Taken, frame_of};
+use rayos_base::symbols::{Symbols, SymbolsError};
+use rayos_base::time::{Duration, Instant};
+use rayos_platform::arch::traps::TrapFrame;
+use rayos_platform::arch::{apic, backtrace, clock, core_local};
+use rayos_platform::memory::{heap_samples, image, stacks};
 use spin::Once;
 
 struct Core {

@@ -7,18 +7,18 @@ use super::table::ThreadId;
 use super::threads::{
     PRIORITY_HIGH, PRIORITY_LOW, PRIORITY_NORMAL, park, park_until, sleep_until, unpark,
 };
-use crate::arch::{clock, core_local, selftest};
-use crate::base::fixed::Text;
-use crate::base::machine::{SelfTest, SelfTestError, SelfTestView};
-use crate::base::prng::Prng;
-use crate::base::sync::IrqLock;
-use crate::base::time::{Duration, Instant};
-use crate::limits::STACK_BYTES;
-use crate::limits::THREAD_NAME_MAX;
 use core::sync::atomic::{
     AtomicBool, AtomicU64, AtomicUsize,
     Ordering::{AcqRel, Acquire, Relaxed, Release},
 };
+use rayos_base::fixed::Text;
+use rayos_base::limits::STACK_BYTES;
+use rayos_base::limits::THREAD_NAME_MAX;
+use rayos_base::machine::{SelfTest, SelfTestError, SelfTestView};
+use rayos_base::prng::Prng;
+use rayos_base::sync::IrqLock;
+use rayos_base::time::{Duration, Instant};
+use rayos_platform::arch::{clock, core_local, selftest};
 
 const NO_FAILURE: u64 = u64::MAX;
 const PLAYERS_MAX: usize = 16;

@@ -4,13 +4,13 @@
 
 use super::table::{THREADS, ThreadId, current};
 use super::threads::{park, unpark};
-use crate::base::fixed::{Queue, Vec};
-use crate::base::sync::IrqLock;
-use crate::limits::THREADS_MAX;
 use core::sync::atomic::{
     AtomicIsize,
     Ordering::{AcqRel, Relaxed},
 };
+use rayos_base::fixed::{Queue, Vec};
+use rayos_base::limits::THREADS_MAX;
+use rayos_base::sync::IrqLock;
 
 pub struct Semaphore {
     /// Below 0, it counts the threads that wait or are about to.
@@ -53,7 +53,7 @@ impl Semaphore {
     fn wait(&self) {
         let own = current();
         self.waiting.with(|waiting| match waiting.early {
-            0 => crate::invariant!(
+            0 => invariant!(
                 waiting.threads.push(own).is_ok(),
                 "more waiters than threads"
             ),
@@ -94,7 +94,7 @@ impl<T, const N: usize> Mailbox<T, N> {
     pub fn send(&self, message: T) {
         self.free.take();
         let kept = self.messages.with(|messages| messages.push(message));
-        crate::invariant!(kept.is_ok(), "a mailbox has lost a place");
+        invariant!(kept.is_ok(), "a mailbox has lost a place");
         self.filled.give();
     }
 

@@ -2,12 +2,12 @@
 
 use super::table::{CURRENT, RUNS_SINCE, State, THREADS, ThreadId, claim};
 use super::threads::{CORES, PRIORITY_IDLE, leave, unpark};
-use crate::arch::{clock, core_local};
-use crate::base::fixed::Text;
-use crate::memory::stacks::Stack;
-use crate::memory::{self, MemoryError};
 use core::fmt;
 use core::sync::atomic::Ordering::{Relaxed, Release};
+use rayos_base::fixed::Text;
+use rayos_platform::arch::{clock, core_local};
+use rayos_platform::memory::stacks::Stack;
+use rayos_platform::memory::{self, MemoryError};
 use x86_64::instructions::interrupts;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -4,18 +4,18 @@
 //! home at that time (`threads.rs`).
 
 use super::view::{ThreadView, ThreadsView};
-use crate::arch::context::Context;
-use crate::arch::core_local;
-use crate::base::fixed::Text;
-use crate::base::metric::Counter;
-use crate::base::sync::IrqLock;
-use crate::base::time::{Duration, Instant};
-use crate::limits::{CORES_MAX, THREAD_NAME_MAX, THREADS_MAX};
-use crate::memory::stacks::Stack;
 use core::sync::atomic::{
     AtomicBool, AtomicU8, AtomicU64, AtomicUsize,
     Ordering::{Acquire, Relaxed},
 };
+use rayos_base::fixed::Text;
+use rayos_base::limits::{CORES_MAX, THREAD_NAME_MAX, THREADS_MAX};
+use rayos_base::metric::Counter;
+use rayos_base::sync::IrqLock;
+use rayos_base::time::{Duration, Instant};
+use rayos_platform::arch::context::Context;
+use rayos_platform::arch::core_local;
+use rayos_platform::memory::stacks::Stack;
 
 /// Identifies a thread: its slot, and a generation that changes when the slot is reused.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -10,16 +10,16 @@ use super::hierarchy::Hierarchy;
 use super::policy::{Policy, Runnable};
 use super::table::{CURRENT, RUNS_SINCE, State, THREADS, Thread, ThreadId};
 use super::{guests, isolation, sampling};
-use crate::arch::{apic, clock, context, core_local};
-use crate::base::fixed::Vec;
-use crate::base::sync::IrqLock;
-use crate::base::time::{Duration, Instant};
-use crate::base::trace::{Kind, Trace};
-use crate::limits::{CORES_MAX, THREADS_MAX};
 use core::sync::atomic::{
     AtomicU64, AtomicUsize,
     Ordering::{AcqRel, Acquire, Relaxed, Release},
 };
+use rayos_base::fixed::Vec;
+use rayos_base::limits::{CORES_MAX, THREADS_MAX};
+use rayos_base::sync::IrqLock;
+use rayos_base::time::{Duration, Instant};
+use rayos_base::trace::{Kind, Trace};
+use rayos_platform::arch::{apic, clock, context, core_local};
 use x86_64::instructions::interrupts;
 
 pub const PRIORITY_IDLE: u8 = 0;
@@ -159,7 +159,7 @@ pub(super) fn enqueue(core: usize, queue: &mut Queue, slot: usize, now: Instant)
         since.store(now.as_nanos(), Relaxed);
     }
     let is_added = queue.policy.add(thread, now);
-    crate::invariant!(is_added, "a run queue is smaller than the thread table");
+    invariant!(is_added, "a run queue is smaller than the thread table");
     CORES[core].ready.store(queue.policy.ready(), Relaxed);
 }
 
@@ -234,7 +234,7 @@ pub(super) fn leave(state: State, deadline: Option<Instant>) {
                 .sleepers
                 .partition_point(|(other, _)| *other > deadline);
             let is_added = queue.sleepers.insert(place, (deadline, slot)).is_ok();
-            crate::invariant!(is_added, "more sleepers than threads");
+            invariant!(is_added, "more sleepers than threads");
         }
         thread.set_state(state);
         true

@@ -1,8 +1,8 @@
 //! A snapshot of the threads, for reports.
 
-use crate::base::fixed::{Text, Vec};
-use crate::base::time::Duration;
-use crate::limits::{THREAD_NAME_MAX, THREADS_MAX};
+use rayos_base::fixed::{Text, Vec};
+use rayos_base::limits::{THREAD_NAME_MAX, THREADS_MAX};
+use rayos_base::time::Duration;
 
 #[derive(Clone, Debug, Default)]
 pub struct ThreadsView {

@@ -2,13 +2,13 @@
 
 use super::Security;
 use super::audit::{Event, Kind, Level, Outcome, Verb as Did};
-use super::policy::{Effect, Object, Verb};
-use crate::base::capability::{Asked, Refusal};
-use crate::base::subject::Subject;
-use crate::base::time::Instant;
-use crate::drivers::handlers::DeviceHandlers;
+use crate::handlers::DeviceHandlers;
 use alloc::format;
 use alloc::string::{String, ToString};
+use rayos_base::capability::{Asked, Refusal};
+use rayos_base::subject::Subject;
+use rayos_base::time::Instant;
+use rayos_policy::{Effect, Object, Verb};
 
 impl Security {
     /// Does the policy allow the access?

@@ -3,11 +3,11 @@
 use super::Security;
 use super::audit::compliance::{BootFacts, ComplianceFacts, DefaultFacts, Denials, PolicyFacts};
 use super::measured::boot::Root;
-use super::policy::Policy;
-use crate::base::capability::Capability;
-use crate::base::subject::Subject;
-use crate::base::tenant::Tenant;
-use crate::drivers::handlers::{Device, DeviceHandlers};
+use crate::handlers::{Device, DeviceHandlers};
+use rayos_base::capability::Capability;
+use rayos_base::subject::Subject;
+use rayos_base::tenant::Tenant;
+use rayos_policy::Policy;
 
 impl Security {
     pub(super) fn facts(&self, handlers: &DeviceHandlers) -> ComplianceFacts {

@@ -6,12 +6,12 @@
 
 use super::Security;
 use super::audit::{Event, Outcome};
-use super::policy::{Decision, Effect, Name, Object, Verb};
-use crate::base::capability::{Asked, Capability, CapabilitySet, Grants, Refusal as Missing};
-use crate::base::subject::Subject;
-use crate::base::time::Instant;
-use crate::drivers::handlers::DeviceHandlers;
+use crate::handlers::DeviceHandlers;
 use core::fmt;
+use rayos_base::capability::{Asked, Capability, CapabilitySet, Grants, Refusal as Missing};
+use rayos_base::subject::Subject;
+use rayos_base::time::Instant;
+use rayos_policy::{Decision, Effect, Name, Object, Verb};
 
 /// A command to authorise.
 pub struct Case<'a> {
@@ -166,7 +166,7 @@ impl Security {
             // ADMIN does not apply to devices; the policy is checked for each command that
             // needs it.
             let allowed = self.policy.mandatory_mask(subject);
-            let beyond = CapabilitySet::ALL.without(super::policy::Policy::MASKED);
+            let beyond = CapabilitySet::ALL.without(rayos_policy::Policy::MASKED);
             handlers
                 .grants_mut()
                 .set_mandatory(subject, allowed.union(beyond));

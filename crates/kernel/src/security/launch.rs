@@ -3,11 +3,11 @@
 use super::Security;
 use super::audit::{Event, Kind, Level, Outcome, Verb as Did};
 use super::measured::Measurement;
-use super::policy::{Object, Verb};
-use crate::base::digest::{Digest, Hex};
-use crate::base::subject::Subject;
-use crate::base::time::Instant;
 use core::fmt;
+use rayos_base::digest::{Digest, Hex};
+use rayos_base::subject::Subject;
+use rayos_base::time::Instant;
+use rayos_policy::{Object, Verb};
 
 const DENIED: &str = "the security policy does not allow that tenant to execute file:load; see security check TENANT execute file:load --why";
 

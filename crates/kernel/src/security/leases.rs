@@ -3,10 +3,10 @@
 //! Invariant: a leased tenant has no capability and no quota of its predecessor.
 
 use super::Security;
-use crate::base::capability::CapabilitySet;
-use crate::base::subject::Subject;
-use crate::base::tenant::Tenant;
 use crate::subsystem::Around;
+use rayos_base::capability::CapabilitySet;
+use rayos_base::subject::Subject;
+use rayos_base::tenant::Tenant;
 
 impl Security {
     /// A free tenant with these standing capabilities and the default quotas.
@@ -42,7 +42,7 @@ fn reset(around: &mut Around, tenant: Tenant, capabilities: CapabilitySet) {
         let _ = grants.revoke(now, subject, number);
     }
     let set = grants.set_standing(now, Subject::KERNEL, subject, capabilities);
-    crate::invariant!(set.is_ok(), "a tenant counts as the last administrator");
+    invariant!(set.is_ok(), "a tenant counts as the last administrator");
     around.handlers.reset_quotas(tenant, tenant);
     around.with(|security: &mut Security, around| security.enforce(&mut around.handlers));
 }

@@ -8,15 +8,8 @@ pub mod gate;
 mod launch;
 mod leases;
 pub mod measured;
-pub mod offenders;
-pub mod policy;
 mod turn;
 
-use crate::base::boot_inputs::{BootInputs, Measured};
-use crate::base::digest::Digest;
-use crate::base::pause::PauseCursor;
-use crate::base::tenant::Tenant;
-use crate::subsystem::Answer;
 use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
 use audit::compliance::{Compliance, SecretFacts};
@@ -25,7 +18,12 @@ use gate::GateCounts;
 use measured::MeasuredBoot;
 use measured::boot::Sequence;
 use measured::record::Record;
-use policy::Policy;
+use rayos_base::boot_inputs::{BootInputs, Measured};
+use rayos_base::digest::Digest;
+use rayos_base::oneshot::Answer;
+use rayos_base::pause::PauseCursor;
+use rayos_base::tenant::Tenant;
+use rayos_policy::Policy;
 pub use turn::{ENTRY, ask_tpm};
 
 /// The security state of a machine.
@@ -112,5 +110,5 @@ impl Security {
 
 /// Derives a separate seed for each purpose, so that one does not reveal another.
 fn purposed(seed: &Digest, purpose: &[u8]) -> Digest {
-    crate::base::digest::sha256(&[seed, purpose])
+    rayos_base::digest::sha256(&[seed, purpose])
 }

@@ -1,7 +1,7 @@
 //! The one table of commands: those of the shell, and what subsystems bring.
 
 use super::commands;
-use crate::roster::ROSTER;
+use crate::registry::ROSTER;
 use crate::subsystem::Command;
 use alloc::vec::Vec;
 use spin::Once;

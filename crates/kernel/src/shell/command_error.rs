@@ -1,10 +1,11 @@
 //! Why a command was not run, and what the user can do about it.
 
-use crate::base::fixed::Text;
-use crate::base::verdict::Verdict;
-use crate::limits::{SCRIPT_DEPTH_MAX, TENANTS_MAX};
-use crate::subsystem::{Action, Argument, Command, Failure, FullName, Shown, UsageLine, Word};
+use crate::subsystem::{Action, Argument, Command, FullName, UsageLine, Word};
 use core::fmt;
+use rayos_base::failure::{Failure, Shown};
+use rayos_base::fixed::Text;
+use rayos_base::limits::{SCRIPT_DEPTH_MAX, TENANTS_MAX};
+use rayos_base::verdict::Verdict;
 
 /// Errors of commands; those of a line's syntax are `ParseError`.
 pub enum CommandError {

@@ -1,12 +1,12 @@
 //! A command as it was called: found in the catalog, its arguments checked.
 
-use crate::base::closest::closest;
-use crate::base::subject::Subject;
-use crate::base::tenant::Tenant;
 use crate::shell::catalog;
 use crate::shell::command_error::CommandError;
 use crate::shell::suggest;
 use crate::subsystem::{Action, Argument, Call, Command, Word};
+use rayos_base::closest::closest;
+use rayos_base::subject::Subject;
+use rayos_base::tenant::Tenant;
 
 /// Finds and checks what the words ask for.
 pub fn resolve<'a>(words: &'a [&'a str], subject: Subject) -> Result<Call<'a>, CommandError> {

@@ -1,7 +1,7 @@
 //! Which command was meant by a word that is none.
 
-use crate::base::closest::closest;
 use crate::shell::catalog::commands;
+use rayos_base::closest::closest;
 
 /// What other systems call it.
 const ELSEWHERE: [(&str, &str); 41] = [

@@ -1,19 +1,18 @@
 //! Commands on single sectors of a disk, and what they answer.
 
-use super::overwrite::Overwrite;
-use crate::base::disk::{DiskFacts, DiskOperation, SECTOR_BYTES};
-use crate::base::report::{Report, Value};
-use crate::base::time::Duration;
-use crate::limits::DISK_ERRAND_BYTES;
 use alloc::boxed::Box;
 use core::fmt;
+use rayos_base::disk::{DiskFacts, DiskOperation, SECTOR_BYTES};
+use rayos_base::limits::DISK_ERRAND_BYTES;
+use rayos_base::report::Report;
+use rayos_base::report::{Bytes, dump_from};
+use rayos_base::time::Duration;
+use rayos_block::overwrite::Overwrite;
 
 /// Sectors that one command reads.
 pub const SECTORS_MAX: u64 = (DISK_ERRAND_BYTES / SECTOR_BYTES) as u64;
 /// Any disk answers sooner, even one that has to spin up first.
 pub const LIMIT: Duration = Duration::from_secs(30);
-/// Bytes in one row of a dump.
-const ROW_BYTES: usize = 16;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Errand {
@@ -51,9 +50,6 @@ pub enum Wish {
         permission: Overwrite,
     },
 }
-
-/// A number of bytes as a sentence names it.
-pub struct Bytes(pub u64);
 
 /// Sectors as a sentence names them.
 struct Sectors {
@@ -112,7 +108,7 @@ impl Wish {
                     .text("disk", name)
                     .count("sector", first)
                     .count("sectors", count);
-                dump(bytes, report);
+                dump_from(0, bytes, report);
             }
             Self::Write { text, .. } => done(
                 report,
@@ -129,15 +125,6 @@ impl Wish {
     }
 }
 
-impl fmt::Display for Bytes {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.0 {
-            1 => f.write_str("1 byte"),
-            count => write!(f, "{count} bytes"),
-        }
-    }
-}
-
 impl fmt::Display for Sectors {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let last = self.first.saturating_add(self.count.saturating_sub(1));
@@ -150,46 +137,4 @@ impl fmt::Display for Sectors {
 
 fn done(report: &mut Report, text: fmt::Arguments<'_>) {
     report.text("").line(text);
-}
-
-/// A hex dump with the text beside it.
-pub(super) fn dump(bytes: &[u8], report: &mut Report) {
-    dump_from(0, bytes, report);
-}
-
-/// The same, with the offset of the first byte.
-pub fn dump_from(first: u64, bytes: &[u8], report: &mut Report) {
-    let mut table = report.table("bytes", &["offset_address", "bytes", "text"]);
-    for (row, bytes) in bytes.chunks(ROW_BYTES).enumerate() {
-        let offset = first.saturating_add((row * ROW_BYTES) as u64);
-        table.row(cells! {
-            offset, Value::Format(format_args!("{}", Hex(bytes))),
-            Value::Format(format_args!("{}", Printable(bytes)))
-        });
-    }
-}
-
-struct Hex<'a>(&'a [u8]);
-
-impl fmt::Display for Hex<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (index, byte) in self.0.iter().enumerate() {
-            let blank = if index == 0 { "" } else { " " };
-            write!(f, "{blank}{byte:02x}")?;
-        }
-        Ok(())
-    }
-}
-
-struct Printable<'a>(&'a [u8]);
-
-impl fmt::Display for Printable<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for byte in self.0 {
-            let is_printable = byte.is_ascii_graphic() || *byte == b' ';
-            let character = if is_printable { char::from(*byte) } else { '.' };
-            write!(f, "{character}")?;
-        }
-        Ok(())
-    }
 }

@@ -5,17 +5,18 @@
 //! place until the disk has returned the buffer.
 
 use super::errand::{Errand, SECTORS_MAX, Wish};
-use crate::base::buffer::Buffer;
-use crate::base::disk::{DiskError, DiskFacts, DiskOperation, SECTOR_BYTES};
-use crate::base::fixed::Vec;
-use crate::base::metric::Usage;
-use crate::base::report::Report;
-use crate::base::tenant::Tenant;
-use crate::base::time::Instant;
-use crate::limits::{DISK_ERRAND_BYTES, DISK_ERRANDS_MAX};
-use crate::storage::io::{IoDone, IoError, IoRequest, IoTag, Owner, Priority, Submit};
-use crate::subsystem::{Failure, Reply};
 use alloc::boxed::Box;
+use rayos_base::buffer::Buffer;
+use rayos_base::disk::{DiskError, DiskFacts, DiskOperation, SECTOR_BYTES};
+use rayos_base::failure::Failure;
+use rayos_base::fixed::Vec;
+use rayos_base::limits::{DISK_ERRAND_BYTES, DISK_ERRANDS_MAX};
+use rayos_base::metric::Usage;
+use rayos_base::oneshot::Reply;
+use rayos_base::report::Report;
+use rayos_base::tenant::Tenant;
+use rayos_base::time::Instant;
+use rayos_block::{IoDone, IoError, IoRequest, IoTag, Owner, Priority, Submit};
 
 #[derive(Default)]
 pub struct Errands {
@@ -54,7 +55,7 @@ impl Errands {
 
     /// Adds the buffer of one more command; disks reach its memory.
     pub fn add_buffer(&mut self, buffer: Buffer) {
-        crate::invariant!(
+        invariant!(
             buffer.capacity() >= DISK_ERRAND_BYTES,
             "a buffer of {} bytes for disk commands",
             buffer.capacity()

@@ -4,25 +4,26 @@
 //! runs each of these, and `send` passes new requests to the disks.
 
 use super::errands::Errands;
-use super::files::Files;
-use super::home::{Change, Home, drafts};
-use super::io::queues;
-use super::io::{IoDone, Memory, Owner, Queues};
-use super::layout::{DiskState, Layouts};
-use super::log::{Log, LogId, Lsn};
-use super::logs::Tell;
+use super::home::{Change, Home};
 use super::measure::Measure;
 use super::pool::Pool;
 use super::shelf::Shelf;
-use super::volumes::Volumes;
-use crate::base::disk::Disks;
-use crate::base::metric::Usage;
-use crate::base::time::Instant;
-use crate::limits::{DISK_ERRAND_BYTES, DISK_ERRANDS_MAX, DISKS_MAX, LOAD_BUFFERS_MAX};
-use crate::subsystem::LogArea;
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
+use rayos_base::disk::Disks;
+use rayos_base::limits::{DISK_ERRAND_BYTES, DISK_ERRANDS_MAX, DISKS_MAX, LOAD_BUFFERS_MAX};
+use rayos_base::log::Tell;
+use rayos_base::metric::Usage;
+use rayos_base::time::Instant;
+use rayos_block::queues;
+use rayos_block::{IoDone, Memory, Owner, Queues};
+use rayos_fat::files::Files;
+use rayos_partition::drafts;
+use rayos_partition::{DiskState, Layouts};
+use rayos_volumes::Volumes;
+use rayos_wal::LogArea;
+use rayos_wal::{Log, LogId, Lsn};
 
 pub struct Storage {
     pub queues: Queues,

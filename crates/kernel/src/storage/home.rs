@@ -4,20 +4,15 @@
 //! `pool` uses the other formatted disks. If there was no memory for the logs, they are
 //! opened again later.
 
-use super::files::FreshVolume;
-use super::io::Memory;
-use super::layout::{Layout, Layouts};
-use super::log::{LogDraft, LogError};
-use super::logs::{Logs, setup, why_not_accepted};
-use super::retry::Retry;
+use super::logs::{Logs, why_not_accepted};
 use super::shelf::Shelf;
-use crate::base::prng::Prng;
-use crate::base::time::Instant;
-use crate::limits::DISKS_MAX;
-use crate::storage::layout::Drafts;
-use crate::subsystem::LogArea;
-use alloc::boxed::Box;
-use alloc::vec;
+use rayos_base::limits::DISKS_MAX;
+use rayos_base::time::Instant;
+use rayos_block::Memory;
+use rayos_block::retry::Retry;
+use rayos_partition::{Layout, Layouts};
+use rayos_wal::LogArea;
+use rayos_wal::LogError;
 
 #[derive(Default)]
 pub enum Home {
@@ -207,29 +202,13 @@ fn bits(formatted: &Formatted) -> u32 {
     })
 }
 
-/// What a fresh disk holds, each part with its first sector.
-pub fn drafts(layout: &Layout, prng: &mut Prng) -> Drafts {
-    let volume = FreshVolume::new(&layout.exchange, prng.next_u64() as u32);
-    let mut drafts: Drafts = vec![(layout.exchange.first, Box::new(volume))];
-    let logs = [LogArea::VOLUMES, LogArea::AUDIT, LogArea::MESSAGES];
-    // Logs of before are not to be found again where subsystems will have theirs.
-    let free = (LogArea::FREE_FIRST..LogArea::PARTS).map(|part| LogArea::small("", part, 1));
-    for area in logs.into_iter().chain(free) {
-        let setup = setup(layout, &area);
-        // A plan leaves room for every log.
-        if let Ok(draft) = LogDraft::new(&setup, prng.next_u64()) {
-            drafts.push((setup.region.first, Box::new(draft)));
-        }
-    }
-    drafts
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::disk::SECTOR_BYTES;
-    use crate::storage::log::{Log, LogStateView, Lsn};
-    use crate::storage::rig::Rig;
+    use rayos_base::disk::SECTOR_BYTES;
+    use rayos_block::rig::Rig;
+    use rayos_partition::setup;
+    use rayos_wal::{Log, LogStateView, Lsn};
 
     const SECTORS: u64 = 24 << 11;
     const NOW: Instant = Instant::from_nanos(1);

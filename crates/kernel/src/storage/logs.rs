@@ -3,18 +3,19 @@
 //! Whoever has asked for one in its `Entry` lets it go on in its turn (`step`) and appends to it;
 //! what was appended in a tick is on its way to the disk at the end of it.
 
-use super::io::{IoDone, Memory, Submit};
-use super::layout::Layout;
-use super::log::{Log, LogError, LogId, LogNews, LogSetup, Lsn};
-use super::retry::Retry;
-use crate::base::buffer::Buffer;
-use crate::base::log::Level;
-use crate::base::metric::Usage;
-use crate::base::time::Instant;
-use crate::subsystem::LogArea;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
-use core::fmt;
+use rayos_base::buffer::Buffer;
+use rayos_base::log::Level;
+use rayos_base::log::Tell;
+use rayos_base::metric::Usage;
+use rayos_base::time::Instant;
+use rayos_block::retry::Retry;
+use rayos_block::{IoDone, Memory, Submit};
+use rayos_partition::Layout;
+use rayos_partition::setup;
+use rayos_wal::LogArea;
+use rayos_wal::{Log, LogError, LogId, LogNews, Lsn};
 
 pub struct Logs {
     kept: Vec<Kept>,
@@ -26,22 +27,6 @@ struct Kept {
     /// When it is read anew after its disk has failed it.
     retry: Retry,
 }
-
-/// How the log of an area is set up.
-pub fn setup(layout: &Layout, area: &LogArea) -> LogSetup {
-    let region = layout.log_area(area);
-    let id = match *area == LogArea::VOLUMES {
-        true => LogId::of_volumes(region.disk),
-        false => LogId::of(area),
-    };
-    match area.is_large {
-        true => LogSetup::large(id, region),
-        false => LogSetup::small(id, region),
-    }
-}
-
-/// Writes a line to the kernel log.
-pub type Tell<'a> = dyn FnMut(Level, fmt::Arguments<'_>) + 'a;
 
 /// Reports damage to the kernel log, once.
 pub fn tell_news(log: &mut Log, name: &str, tell: &mut Tell<'_>) {

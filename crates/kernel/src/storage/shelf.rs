@@ -5,11 +5,11 @@
 //!
 //! Limits: `SHELF_BUFFERS_MAX` buffers; further ones are lost and counted.
 
-use super::io::Memory;
-use crate::base::buffer::Buffer;
-use crate::base::fixed::Vec;
-use crate::base::metric::Usage;
-use crate::limits::SHELF_BUFFERS_MAX;
+use rayos_base::buffer::Buffer;
+use rayos_base::fixed::Vec;
+use rayos_base::limits::SHELF_BUFFERS_MAX;
+use rayos_base::metric::Usage;
+use rayos_block::Memory;
 
 #[derive(Default)]
 pub struct Shelf {
@@ -67,7 +67,7 @@ impl Memory for Stock<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::storage::rig::Rig;
+    use rayos_block::rig::Rig;
     use std::vec;
 
     fn buffer(bytes: usize) -> Buffer {

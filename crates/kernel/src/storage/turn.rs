@@ -1,14 +1,14 @@
 //! The storage's turn in a tick, and its entry in the roster.
 
 use super::Storage;
-use super::io::Memory;
-use crate::base::buffer::Buffer;
-use crate::base::fixed::Text;
-use crate::base::measurement::Visit;
-use crate::base::metric::Usage;
-use crate::base::time::Instant;
 use crate::subsystem::{Around, Entry, Machine, Subsystem};
 use alloc::boxed::Box;
+use rayos_base::buffer::Buffer;
+use rayos_base::fixed::Text;
+use rayos_base::measurement::Visit;
+use rayos_base::metric::Usage;
+use rayos_base::time::Instant;
+use rayos_block::Memory;
 
 pub const ENTRY: Entry = Entry {
     commands: super::commands::ROWS,

@@ -4,7 +4,7 @@
 //! is late at worst, and misses nothing. Dense ticks visit those that rest in turn, because a
 //! round would delay whoever comes next.
 
-use crate::base::time::{Duration, Instant};
+use rayos_base::time::{Duration, Instant};
 
 const PATIENCE: Duration = Duration::from_millis(20);
 /// Between the turns of two that rest; all must have had theirs within half of `PATIENCE`.
@@ -32,7 +32,7 @@ pub struct Attention {
 
 impl Attention {
     pub fn new(places: usize) -> Self {
-        crate::invariant!(places < 64, "the roster has outgrown its sets");
+        invariant!(places < 64, "the roster has outgrown its sets");
         let all = (1 << places) - 1;
         Self {
             all,

@@ -2,10 +2,12 @@
 //!
 //! Limits: whoever starts them bounds their number. Their reports are dropped.
 
-use super::{Answer, Around, Cx, Failure, Lender, Purpose, Task, question};
-use crate::base::report::Report;
-use crate::base::time::{Duration, Instant};
+use super::{Around, Cx, Lender, Purpose, Task};
 use alloc::boxed::Box;
+use rayos_base::failure::Failure;
+use rayos_base::oneshot::{Answer, question};
+use rayos_base::report::Report;
+use rayos_base::time::{Duration, Instant};
 
 impl Around {
     /// The task takes no further step once the answer is dropped.

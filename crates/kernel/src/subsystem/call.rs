@@ -1,18 +1,9 @@
 //! A command as it was called, its arguments checked.
 
 use super::command::{Action, Command, UsageLine};
-use super::failure::Failure;
-use crate::base::fixed::Text;
-use crate::base::subject::Subject;
-use crate::base::tenant::Tenant;
-
-/// A word as errors show it.
-pub type Shown = Text<32>;
-
-/// As much of a word as errors show.
-pub fn shown(word: &str) -> Shown {
-    Text::cut_from(word)
-}
+use rayos_base::failure::{Failure, Shown, shown};
+use rayos_base::subject::Subject;
+use rayos_base::tenant::Tenant;
 
 /// What a handler is called with; the arguments are of the kinds that the row says.
 pub struct Call<'a> {

@@ -2,12 +2,12 @@
 
 use super::around::Around;
 use super::call::Call;
-use super::failure::Failure;
 use super::permit::Permit;
 use super::task::Then;
-use crate::base::capability::{Capability, CapabilitySet};
-use crate::base::report::Report;
 use core::fmt;
+use rayos_base::capability::{Capability, CapabilitySet};
+use rayos_base::failure::Failure;
+use rayos_base::report::Report;
 
 /// Shows something, and cannot change anything.
 pub type Look = fn(&Call<'_>, &Around, &mut Report) -> Result<(), Failure>;

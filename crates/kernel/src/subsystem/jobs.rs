@@ -1,16 +1,16 @@
 //! Work that takes longer than a tick: another core does it, and answers.
 
-use super::answer::{Answer, Reply, question};
 use super::around::Around;
-use crate::base::fixed::Full;
-use crate::base::histogram::Histogram;
-use crate::base::job::{Job, JobResult, Order};
-use crate::base::metric::Usage;
-use crate::base::time::Instant;
-use crate::limits::JOBS_MAX;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use core::panic::Location;
+use rayos_base::fixed::Full;
+use rayos_base::histogram::Histogram;
+use rayos_base::job::{Job, JobResult, Order};
+use rayos_base::limits::JOBS_MAX;
+use rayos_base::metric::Usage;
+use rayos_base::oneshot::{Answer, Reply, question};
+use rayos_base::time::Instant;
 
 /// Those that are not over, with the way back to whoever has ordered them.
 #[derive(Default)]

@@ -1,13 +1,13 @@
 //! Sessions of remote clients: what their subsystem shares with the shell.
 
-use super::Reply;
-use crate::base::console::{Console, ConsoleView};
-use crate::base::subject::Subject;
-use crate::base::verdict::Verdict;
 use alloc::collections::VecDeque;
 use alloc::rc::Rc;
 use alloc::string::String;
 use core::cell::RefCell;
+use rayos_base::console::{Console, ConsoleView};
+use rayos_base::oneshot::Reply;
+use rayos_base::subject::Subject;
+use rayos_base::verdict::Verdict;
 
 /// More output is not taken until the client has got some.
 const OUTPUT_BYTES: usize = 32 * 1024;

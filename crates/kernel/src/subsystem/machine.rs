@@ -1,39 +1,38 @@
 //! The machine as subsystems see it: bare metal, or a simulated one.
 
-use crate::arch::view::{CpuView, InterruptsView};
-use crate::base::boot_inputs::BootInputs;
-use crate::base::buffer::Buffer;
-use crate::base::console::Console;
-use crate::base::crash_guard::CrashGuard;
-use crate::base::csprng::Seed;
-use crate::base::disk::{Disk, Disks};
-use crate::base::display::Display;
-use crate::base::entropy::SeedSource;
-use crate::base::fixed::Full;
-use crate::base::input::InputEvent;
-use crate::base::job::{EndedJob, Job, Poll};
-use crate::base::log::Log;
-use crate::base::machine::{
-    BootView, DebugAction, PowerAction, SelfTest, SelfTestError, SelfTestView,
-};
-use crate::base::metric::Usage;
-use crate::base::network_port::NetworkPort;
-use crate::base::pause::Pause;
-use crate::base::profiler::Profiler;
-use crate::base::sensors::Sensors;
-use crate::base::time::{Clock, Instant};
-use crate::base::tpm::TpmPort;
-use crate::base::trace::Trace;
-use crate::base::virtual_processor::VirtualProcessor;
-use crate::drivers::devices::ResetError;
-use crate::drivers::devices::view::DevicesView;
-use crate::drivers::pci::address::Address;
-use crate::memory::guest::GuestMemory;
-use crate::memory::view::MemoryView;
-use crate::sched::real_time::RealTimeCores;
+use crate::config::BootView;
 use crate::sched::view::ThreadsView;
 use alloc::boxed::Box;
 use core::any::Any;
+use rayos_base::boot_inputs::BootInputs;
+use rayos_base::buffer::Buffer;
+use rayos_base::console::Console;
+use rayos_base::crash_guard::CrashGuard;
+use rayos_base::csprng::Seed;
+use rayos_base::disk::{Disk, Disks};
+use rayos_base::display::Display;
+use rayos_base::entropy::SeedSource;
+use rayos_base::fixed::Full;
+use rayos_base::input::InputEvent;
+use rayos_base::job::{EndedJob, Job, Poll};
+use rayos_base::log::Log;
+use rayos_base::machine::{DebugAction, PowerAction, SelfTest, SelfTestError, SelfTestView};
+use rayos_base::metric::Usage;
+use rayos_base::network_port::NetworkPort;
+use rayos_base::pause::Pause;
+use rayos_base::profiler::Profiler;
+use rayos_base::sensors::Sensors;
+use rayos_base::time::{Clock, Instant};
+use rayos_base::tpm::TpmPort;
+use rayos_base::trace::Trace;
+use rayos_base::virtual_processor::VirtualProcessor;
+use rayos_drivers::devices::ResetError;
+use rayos_drivers::devices::view::DevicesView;
+use rayos_drivers::pci::address::Address;
+use rayos_platform::arch::view::{CpuView, InterruptsView};
+use rayos_platform::memory::guest::GuestMemory;
+use rayos_platform::memory::view::MemoryView;
+use rayos_realtime::RealTimeCores;
 
 /// What a machine gives to the kernel that runs on it.
 pub trait Machine: Any {

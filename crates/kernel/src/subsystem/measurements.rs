@@ -1,12 +1,12 @@
 //! All measurements, and those of the machine, which no subsystem has.
 
 use super::Around;
-use crate::base::fixed::Text;
-use crate::base::log::Level as LogLevel;
-use crate::base::measurement::Value::{Count, Lasts, Level, Spent};
-use crate::base::measurement::{Visit, hand_out};
-use crate::base::time::{Duration, Instant};
-use crate::drivers::handlers::{Counts, Device};
+use crate::handlers::{Counts, Device};
+use rayos_base::fixed::Text;
+use rayos_base::log::Level as LogLevel;
+use rayos_base::measurement::Value::{Count, Lasts, Level, Spent};
+use rayos_base::measurement::{Visit, hand_out};
+use rayos_base::time::{Duration, Instant};
 
 /// What it costs to collect all measurements.
 #[derive(Clone, Copy, Debug, Default)]

@@ -4,19 +4,15 @@
 //! kernel knows its `Entry` and this trait, and lets all of them work in each tick: first
 //! `receive`, then `step`, then commands, then `send`.
 
-mod answer;
 mod around;
 mod attention;
 mod background;
 mod call;
 mod command;
-mod failure;
 mod jobs;
-mod log_area;
 mod login;
 mod machine;
 mod measurements;
-pub mod options;
 mod permit;
 mod saved;
 mod seen;
@@ -24,31 +20,30 @@ mod task;
 mod tick;
 mod usages;
 
-pub use answer::{Answer, Cancelled, Reply, question};
 pub use around::Around;
-pub use call::{Call, Shown, shown};
+pub use call::Call;
 pub use command::*;
-pub use failure::Failure;
 pub use jobs::{JobSite, Jobs};
-pub use log_area::LogArea;
 pub use login::{Login, Pipe, SharedPipe};
 pub use machine::Machine;
 pub use measurements::Collecting;
 pub use permit::{Permit, Wanted};
+pub use rayos_base::failure::{Failure, shown};
 pub use saved::Saved;
 pub use seen::{Seen, SeenDisk};
 pub use task::{Cx, Last, Lender, Purpose, Said, Task, Terminal, Then};
 pub use tick::{PhaseView, TickView};
 
-use crate::base::asker::Asker;
-use crate::base::console::Console;
-use crate::base::measurement::Visit;
-use crate::base::metric::Usage;
-use crate::base::subject::Subject;
-use crate::base::time::Instant;
-use crate::limits::Limit;
 use alloc::boxed::Box;
 use core::any::Any;
+use rayos_base::asker::Asker;
+use rayos_base::console::Console;
+use rayos_base::limits::Limit;
+use rayos_base::measurement::Visit;
+use rayos_base::metric::Usage;
+use rayos_base::subject::Subject;
+use rayos_base::time::Instant;
+use rayos_wal::LogArea;
 
 /// A path of the web server that shows what a command says.
 #[derive(Clone, Copy, Debug)]

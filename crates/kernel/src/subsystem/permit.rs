@@ -2,8 +2,8 @@
 
 use super::around::Around;
 use super::command::{Action, Command, FullName};
-use super::failure::Failure;
-use crate::base::subject::Subject;
+use rayos_base::failure::Failure;
+use rayos_base::subject::Subject;
 
 /// A command that somebody wants to run.
 pub struct Wanted<'a> {

@@ -1,11 +1,11 @@
 //! Settings that subsystems get back after a reboot: a list for each name.
 
 use super::Around;
-use crate::base::log::Level;
 use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt::Display;
+use rayos_base::log::Level;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 

@@ -1,13 +1,13 @@
 //! What only the users of devices can see, copied for commands that look.
 
 use super::machine::Machine;
-use crate::base::config::ShellMode;
-use crate::base::console::ConsoleView;
-use crate::base::disk::{DiskFacts, DiskView};
-use crate::base::display::DisplayView;
-use crate::base::metric::Usage;
-use crate::limits::{CONSOLES_MAX, DISKS_MAX};
+use crate::config::ShellMode;
 use alloc::vec::Vec;
+use rayos_base::console::ConsoleView;
+use rayos_base::disk::{DiskFacts, DiskView};
+use rayos_base::display::DisplayView;
+use rayos_base::limits::{CONSOLES_MAX, DISKS_MAX};
+use rayos_base::metric::Usage;
 
 /// As of the moment when a command began.
 #[derive(Default)]

@@ -5,13 +5,7 @@
 //!
 //! Limits: one task for each session, each with a time in which it has to end.
 
-use super::answer::{Answer, Reply, question};
 use super::around::Around;
-use super::failure::Failure;
-use crate::base::machine::PowerAction;
-use crate::base::pause::PauseCursor;
-use crate::base::report::Report;
-use crate::base::time::{Duration, Instant};
 use alloc::boxed::Box;
 use alloc::rc::Rc;
 use alloc::sync::Arc;
@@ -24,6 +18,12 @@ use core::ops::{Deref, DerefMut};
 use core::pin::Pin;
 use core::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use core::task::{Context, Poll};
+use rayos_base::failure::Failure;
+use rayos_base::machine::PowerAction;
+use rayos_base::oneshot::{Answer, Reply, question};
+use rayos_base::pause::PauseCursor;
+use rayos_base::report::Report;
+use rayos_base::time::{Duration, Instant};
 
 /// How long a command waits for a disk or an address that is not ready yet.
 const PATIENCE: Duration = Duration::from_secs(10);

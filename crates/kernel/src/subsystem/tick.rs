@@ -1,8 +1,8 @@
 //! What the control loop has done so far.
 
-use crate::base::fixed::Ring;
-use crate::base::time::{Duration, Instant};
-use crate::limits::{ANSWERS_REMEMBERED, BENCH_SAMPLES};
+use rayos_base::fixed::Ring;
+use rayos_base::limits::{ANSWERS_REMEMBERED, BENCH_SAMPLES};
+use rayos_base::time::{Duration, Instant};
 
 #[derive(Clone, Debug, Default)]
 pub struct TickView {

@@ -1,9 +1,9 @@
 //! How full the kernel's bounded things are.
 
 use super::Around;
-use crate::base::metric::Usage;
-use crate::limits::*;
 use alloc::vec::Vec;
+use rayos_base::limits::*;
+use rayos_base::metric::Usage;
 
 impl Around {
     /// One for each capacity: the fullest of its things, and all refusals.

@@ -2,10 +2,9 @@
 
 pub mod compiler;
 pub mod containers;
-pub mod guests;
 pub mod load;
 pub mod name;
 pub mod real_time;
 pub mod reclaim;
 pub mod schedule;
-pub mod wasi;
+pub mod vm;

@@ -1,6 +1,6 @@
 //! What people call a container or a virtual machine.
 
-use crate::base::fixed::Text;
+use rayos_base::fixed::Text;
 
 pub const NAME_BYTES_MAX: usize = 32;
 

@@ -7,7 +7,7 @@ mod cases;
 pub mod stage;
 
 pub use cases::{ATTACKS, Case, HONEST};
-use rayos_kernel::base::time::Duration;
+use rayos_base::time::Duration;
 use rayos_kernel::observe::threat::Response;
 use stage::Stage;
 use std::fmt::Write;

@@ -3,11 +3,11 @@
 use crate::peer::Peer;
 use crate::segment::{Segment, SegmentPort};
 use crate::{DiskSettings, Host, Settings, World};
-use rayos_kernel::base::prng::Prng;
-use rayos_kernel::base::time::{Duration, Instant};
-use rayos_kernel::invariant;
-use rayos_kernel::net::checksum::Sum;
+use rayos_base::invariant;
+use rayos_base::prng::Prng;
+use rayos_base::time::{Duration, Instant};
 use rayos_kernel::observe::threat::{Event, Threats};
+use rayos_socket::checksum::Sum;
 use smoltcp::iface::SocketHandle;
 use smoltcp::socket::tcp::{Socket, SocketBuffer};
 use smoltcp::wire::Ipv4Packet;

@@ -1,7 +1,7 @@
 //! What must hold for a DHCP client whatever its servers do.
 
-use rayos_kernel::base::time::{Duration, Instant};
-use rayos_kernel::net::dhcp::{Lease, LeaseTimes, MessageType, Output, Repr};
+use rayos_base::time::{Duration, Instant};
+use rayos_dhcp::{Lease, LeaseTimes, MessageType, Output, Repr};
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 

@@ -1,8 +1,8 @@
 //! What a DHCP server can do wrong, and how its messages then look.
 
-use rayos_kernel::base::prng::Prng;
-use rayos_kernel::base::time::Duration;
-use rayos_kernel::net::dhcp::{COOKIE, HEADER_BYTES, LEASE_FOR_EVER, MessageType, Repr, code};
+use rayos_base::prng::Prng;
+use rayos_base::time::Duration;
+use rayos_dhcp::{COOKIE, HEADER_BYTES, LEASE_FOR_EVER, MessageType, Repr, code};
 use std::net::Ipv4Addr;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -4,9 +4,9 @@ use super::server::{Answer, DhcpServer};
 use crate::host::Host;
 use crate::segment::{Segment, SegmentPort};
 use crate::world::World;
-use rayos_kernel::base::time::{Duration, Instant};
-use rayos_kernel::base::wall_time::WallTime;
-use rayos_kernel::net::dhcp::{CLIENT_PORT, SERVER_PORT};
+use rayos_base::time::{Duration, Instant};
+use rayos_base::wall_time::WallTime;
+use rayos_dhcp::{CLIENT_PORT, SERVER_PORT};
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 

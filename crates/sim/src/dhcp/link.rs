@@ -2,9 +2,9 @@
 
 use super::checker::Checker;
 use super::server::{Answer, DhcpServer};
-use rayos_kernel::base::prng::Prng;
-use rayos_kernel::base::time::{Duration, Instant};
-use rayos_kernel::net::dhcp::{Client, Identity, Input, Output, Outputs, Repr, Sender};
+use rayos_base::prng::Prng;
+use rayos_base::time::{Duration, Instant};
+use rayos_dhcp::{Client, Identity, Input, Output, Outputs, Repr, Sender};
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
@@ -197,7 +197,7 @@ impl Link {
     }
 
     fn send(&mut self, repr: &Repr, destination: Ipv4Addr) {
-        let mut bytes = vec![0xa5; rayos_kernel::net::dhcp::CLIENT_MESSAGE_BYTES_MAX];
+        let mut bytes = vec![0xa5; rayos_dhcp::CLIENT_MESSAGE_BYTES_MAX];
         let length = repr.emit(&mut bytes);
         let length = length.unwrap_or_else(|_| panic!("{:?} does not fit", repr.kind));
         bytes.truncate(length);

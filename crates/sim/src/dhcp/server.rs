@@ -1,9 +1,9 @@
 //! A DHCP server as RFC 2131 wants it; a `Fault` makes it something else.
 
 use super::faults::Fault;
-use rayos_kernel::base::prng::Prng;
-use rayos_kernel::base::time::{Duration, Instant};
-use rayos_kernel::net::dhcp::{Flaws, MessageType, Repr};
+use rayos_base::prng::Prng;
+use rayos_base::time::{Duration, Instant};
+use rayos_dhcp::{Flaws, MessageType, Repr};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 

@@ -1,8 +1,8 @@
 //! What goes wrong with a simulated disk, by chance and by place.
 
-use rayos_kernel::base::disk::{DiskOperation, SECTOR_BYTES};
-use rayos_kernel::base::prng::Prng;
-use rayos_kernel::base::time::Duration;
+use rayos_base::disk::{DiskOperation, SECTOR_BYTES};
+use rayos_base::prng::Prng;
+use rayos_base::time::Duration;
 use std::ops::Range;
 
 /// `one_in: 0` is never.

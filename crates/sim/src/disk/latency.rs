@@ -2,8 +2,8 @@
 
 use super::DiskModel;
 use super::model::{Access, Model};
-use rayos_kernel::base::disk::DiskRequest;
-use rayos_kernel::base::time::{Duration, Instant};
+use rayos_base::disk::DiskRequest;
+use rayos_base::time::{Duration, Instant};
 
 /// The kernel's own model of a disk, or the same time for everything.
 pub enum Timer {

@@ -15,10 +15,10 @@ pub use settings::{DiskModel, DiskSettings};
 
 use faults::{Fate, Faults};
 use latency::Timer;
-use rayos_kernel::base::disk::{
+use rayos_base::disk::{
     Disk, DiskDone, DiskError, DiskFacts, DiskOperation, DiskRequest, DiskView, SECTOR_BYTES,
 };
-use rayos_kernel::base::time::Instant;
+use rayos_base::time::Instant;
 use store::Store;
 
 /// What the disk does with requests from now on.

@@ -2,7 +2,7 @@
 
 use super::DiskFaults;
 use super::model::ModelKind;
-use rayos_kernel::base::time::Duration;
+use rayos_base::time::Duration;
 
 #[derive(Clone, Debug)]
 pub struct DiskSettings {

@@ -1,7 +1,7 @@
 //! The sectors of a simulated disk, with those that are only in its cache.
 
-use rayos_kernel::base::disk::{DiskOperation, DiskRequest, SECTOR_BYTES};
-use rayos_kernel::base::prng::Prng;
+use rayos_base::disk::{DiskOperation, DiskRequest, SECTOR_BYTES};
+use rayos_base::prng::Prng;
 use std::ops::Range;
 
 #[derive(Clone)]

@@ -2,7 +2,7 @@
 //!
 //! The benign curves are meant to be hard: some begin exactly like failures.
 
-use rayos_kernel::base::prng::Prng;
+use rayos_base::prng::Prng;
 
 /// Before a curve begins, so that the node has seen its ordinary level.
 const QUIET_SECONDS: u64 = 60;

@@ -3,8 +3,8 @@
 use super::curve::Form;
 use super::fit::fit;
 use super::rig::{self, Plan, Record, Trouble};
-use rayos_kernel::base::report::{Report, Value};
-use rayos_kernel::base::time::Duration;
+use rayos_base::report::{Report, Value};
+use rayos_base::time::Duration;
 use rayos_kernel::foresight::health::signals::Family;
 use rayos_kernel::foresight::health::trend::MEANINGS;
 use std::fmt::Write;

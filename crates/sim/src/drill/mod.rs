@@ -9,7 +9,7 @@ pub mod rig;
 pub mod series;
 mod traffic;
 
-use rayos_kernel::base::report::{Report, Value};
+use rayos_base::report::{Report, Value};
 
 /// The long form has three times the runs.
 pub fn failures(is_long: bool) -> Result<Report, String> {

@@ -3,9 +3,9 @@
 use super::detection::{GRADUAL, plan};
 use super::programs::{self, PAGES_MAX};
 use super::rig::{self, Plan, Trouble};
-use rayos_kernel::base::prng::Prng;
-use rayos_kernel::base::report::{Report, Value};
-use rayos_kernel::base::time::Duration;
+use rayos_base::prng::Prng;
+use rayos_base::report::{Report, Value};
+use rayos_base::time::Duration;
 
 /// Each with its name, and whether a strategy can help.
 pub const CASES: [(&str, Trouble, bool); 7] = [

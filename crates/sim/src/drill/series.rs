@@ -1,6 +1,6 @@
 //! The kernel's forecaster and its anomalies on a recorded series.
 
-use rayos_kernel::base::report::{Report, Value};
+use rayos_base::report::{Report, Value};
 use rayos_kernel::foresight::predict::SCALES;
 use rayos_kernel::foresight::predict::forecaster::{Forecaster, Lengths};
 use std::ops::RangeInclusive;

@@ -3,12 +3,12 @@
 use crate::World;
 use crate::peer::Peer;
 use crate::segment::Segment;
-use rayos_kernel::base::buffer::Buffer;
-use rayos_kernel::base::disk::{DiskOperation, SECTOR_BYTES};
-use rayos_kernel::base::tenant::Tenant;
-use rayos_kernel::base::time::Duration;
+use rayos_base::buffer::Buffer;
+use rayos_base::disk::{DiskOperation, SECTOR_BYTES};
+use rayos_base::tenant::Tenant;
+use rayos_base::time::Duration;
+use rayos_block::{IoRequest, IoTag, Owner, Priority, Submit};
 use rayos_kernel::storage::Storage;
-use rayos_kernel::storage::io::{IoRequest, IoTag, Owner, Priority, Submit};
 use smoltcp::iface::SocketHandle;
 use smoltcp::socket::tcp::{Socket, SocketBuffer};
 use std::net::SocketAddr;

@@ -3,8 +3,8 @@
 use super::device::PortDevice;
 use crate::host::Host;
 use crate::segment::Segment;
-use rayos_kernel::base::time::{Duration, Instant};
-use rayos_kernel::invariant;
+use rayos_base::invariant;
+use rayos_base::time::{Duration, Instant};
 use smoltcp::iface::{Config, Interface, SocketHandle, SocketSet};
 use smoltcp::socket::tcp;
 use smoltcp::time::Instant as PeerInstant;

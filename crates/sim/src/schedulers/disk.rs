@@ -1,10 +1,10 @@
 //! A simulated disk: it has no data, only answer times.
 
 use crate::disk::{Access, Model, ModelKind};
-use rayos_kernel::base::disk::{Disk, DiskDone, DiskError, DiskFacts, DiskRequest, DiskView};
-use rayos_kernel::base::fixed::Vec;
-use rayos_kernel::base::time::Instant;
-use rayos_kernel::limits::{BLOCK_REQUESTS_MAX, IO_MERGED_BYTES_MAX, IO_PIECES_MAX};
+use rayos_base::disk::{Disk, DiskDone, DiskError, DiskFacts, DiskRequest, DiskView};
+use rayos_base::fixed::Vec;
+use rayos_base::limits::{BLOCK_REQUESTS_MAX, IO_MERGED_BYTES_MAX, IO_PIECES_MAX};
+use rayos_base::time::Instant;
 
 /// 128 GiB.
 pub const SECTORS: u64 = 1 << 28;
@@ -63,7 +63,7 @@ impl Disk for ModelDisk {
         };
         let end = self.model.service(self.now, &access);
         let kept = self.in_flight.push((end, request));
-        rayos_kernel::invariant!(kept.is_ok(), "a model takes more than a queue sends");
+        rayos_base::invariant!(kept.is_ok(), "a model takes more than a queue sends");
         Ok(())
     }
 

@@ -13,8 +13,8 @@ pub use round::{Outcome, Setting};
 pub use workload::{SHARES, Workload};
 
 use crate::disk::ModelKind;
-use rayos_kernel::base::report::Report;
-use rayos_kernel::storage::io::schedulers::Policy;
+use rayos_base::report::Report;
+use rayos_block::schedulers::Policy;
 use round::Round;
 
 /// Runs a workload with a scheduler on a disk of that kind.

@@ -2,8 +2,8 @@
 
 use super::round::Outcome;
 use super::workload::{SHARES, Workload};
-use rayos_kernel::base::report::{Report, Value};
-use rayos_kernel::base::time::Duration;
+use rayos_base::report::{Report, Value};
+use rayos_base::time::Duration;
 
 const USUAL: &[&str] = &[
     "scheduler",

@@ -3,15 +3,15 @@
 use super::disk::{ModelDisk, SECTORS};
 use super::workload::{Pace, Places, SHARES, Stream, Workload};
 use crate::disk::ModelKind;
-use rayos_kernel::base::buffer::Buffer;
-use rayos_kernel::base::disk::{DiskOperation, SECTOR_BYTES};
-use rayos_kernel::base::fixed::Vec;
-use rayos_kernel::base::histogram::Histogram;
-use rayos_kernel::base::prng::Prng;
-use rayos_kernel::base::tenant::Tenant;
-use rayos_kernel::base::time::{Duration, Instant};
-use rayos_kernel::storage::io::schedulers::Policy;
-use rayos_kernel::storage::io::{BlockQueue, IoRequest, IoTag, Owner};
+use rayos_base::buffer::Buffer;
+use rayos_base::disk::{DiskOperation, SECTOR_BYTES};
+use rayos_base::fixed::Vec;
+use rayos_base::histogram::Histogram;
+use rayos_base::prng::Prng;
+use rayos_base::tenant::Tenant;
+use rayos_base::time::{Duration, Instant};
+use rayos_block::schedulers::Policy;
+use rayos_block::{BlockQueue, IoRequest, IoTag, Owner};
 
 const STREAMS_MAX: usize = 4;
 /// Bits of a request's number that say whose it is; the others say when it came.
@@ -127,17 +127,17 @@ impl Round {
             .filter(|at| *at > self.now)
             .chain(next.into_iter().flatten())
             .min();
-        rayos_kernel::invariant!(
+        rayos_base::invariant!(
             next.is_some_and(|next| next > self.now),
             "simulated time stands still"
         );
         self.now = next.unwrap_or(self.now);
         self.disk.advance(self.now);
-        while let Some(done) = rayos_kernel::base::disk::Disk::completed(&mut self.disk) {
+        while let Some(done) = rayos_base::disk::Disk::completed(&mut self.disk) {
             self.queue.on_done(self.now, done);
         }
         while let Some(done) = self.queue.take_done() {
-            rayos_kernel::invariant!(done.result.is_ok(), "a model has failed a request");
+            rayos_base::invariant!(done.result.is_ok(), "a model has failed a request");
             self.on_done(&done.request);
         }
     }
@@ -165,7 +165,7 @@ impl Round {
             state.under_way += 1;
             let request = self.request(index, stream, arrived);
             let taken = self.queue.submit(self.now, request);
-            rayos_kernel::invariant!(taken.is_ok(), "a queue with space is full");
+            rayos_base::invariant!(taken.is_ok(), "a queue with space is full");
         }
     }
 

@@ -1,9 +1,9 @@
 //! The workloads.
 
 use crate::disk::ModelKind;
-use rayos_kernel::base::time::Duration;
-use rayos_kernel::storage::io::Priority;
-use rayos_kernel::storage::io::schedulers::ADAPTED_AFTER;
+use rayos_base::time::Duration;
+use rayos_block::Priority;
+use rayos_block::schedulers::ADAPTED_AFTER;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Workload {

@@ -1,8 +1,8 @@
 //! A simulated TPM's NV memory.
 
 use super::{Body, sized, written};
-use rayos_kernel::drivers::tpm::codec::nv::{NvPublic, NvRead, NvWrite, attribute};
-use rayos_kernel::drivers::tpm::codec::response_code::ResponseCode;
+use rayos_tpm::codec::nv::{NvPublic, NvRead, NvWrite, attribute};
+use rayos_tpm::codec::response_code::ResponseCode;
 use std::collections::BTreeMap;
 
 /// Indices that fit.

@@ -8,29 +8,21 @@ mod owner;
 
 use memory::Memory;
 use owner::Owner;
-use rayos_kernel::base::digest::{Digest, sha256};
-use rayos_kernel::base::fixed::Vec as FixedVec;
-use rayos_kernel::base::prng::Prng;
-use rayos_kernel::base::time::{Duration, Instant};
-use rayos_kernel::base::tpm::{TpmFacts, TpmFault, TpmPort};
-use rayos_kernel::drivers::tpm::codec::bytes::{Malformed, Writer};
-use rayos_kernel::drivers::tpm::codec::capability::{
-    Asked, GetCapability, emit_banks, emit_properties,
-};
-use rayos_kernel::drivers::tpm::codec::codes::{CommandCode, handle, tag};
-use rayos_kernel::drivers::tpm::codec::nv::{
-    NvDefineSpace, NvRead, NvReadPublic, NvUndefineSpace, NvWrite,
-};
-use rayos_kernel::drivers::tpm::codec::packet::{Command, Request, emit_refusal};
-use rayos_kernel::drivers::tpm::codec::pcr::{
-    DIGESTS_A_READ, PcrExtend, PcrRead, PcrSelection, PcrValues,
-};
-use rayos_kernel::drivers::tpm::codec::response_code::ResponseCode;
-use rayos_kernel::drivers::tpm::codec::session::{AuthArea, StartAuthSession};
-use rayos_kernel::drivers::tpm::codec::simple::{
-    FlushContext, GetRandom, SelfTest, Shutdown, Startup,
-};
-use rayos_kernel::limits::TPM_MESSAGE_BYTES_MAX;
+use rayos_base::digest::{Digest, sha256};
+use rayos_base::fixed::Vec as FixedVec;
+use rayos_base::limits::TPM_MESSAGE_BYTES_MAX;
+use rayos_base::prng::Prng;
+use rayos_base::time::{Duration, Instant};
+use rayos_base::tpm::{TpmFacts, TpmFault, TpmPort};
+use rayos_tpm::codec::bytes::{Malformed, Writer};
+use rayos_tpm::codec::capability::{Asked, GetCapability, emit_banks, emit_properties};
+use rayos_tpm::codec::codes::{CommandCode, handle, tag};
+use rayos_tpm::codec::nv::{NvDefineSpace, NvRead, NvReadPublic, NvUndefineSpace, NvWrite};
+use rayos_tpm::codec::packet::{Command, Request, emit_refusal};
+use rayos_tpm::codec::pcr::{DIGESTS_A_READ, PcrExtend, PcrRead, PcrSelection, PcrValues};
+use rayos_tpm::codec::response_code::ResponseCode;
+use rayos_tpm::codec::session::{AuthArea, StartAuthSession};
+use rayos_tpm::codec::simple::{FlushContext, GetRandom, SelfTest, Shutdown, Startup};
 
 const PCRS: usize = 24;
 const ALL_PCRS: u32 = (1 << PCRS) - 1;

@@ -1,10 +1,10 @@
 //! A simulated TPM's owner: who proves to know the secret, by HMAC.
 
 use super::{Body, plain, sized, with_session};
-use rayos_kernel::base::digest::{Digest, sha256};
-use rayos_kernel::drivers::tpm::codec::codes::{CommandCode, handle};
-use rayos_kernel::drivers::tpm::codec::response_code::ResponseCode;
-use rayos_kernel::drivers::tpm::codec::session::{AuthArea, Session, command_hash, response_hash};
+use rayos_base::digest::{Digest, sha256};
+use rayos_tpm::codec::codes::{CommandCode, handle};
+use rayos_tpm::codec::response_code::ResponseCode;
+use rayos_tpm::codec::session::{AuthArea, Session, command_hash, response_hash};
 
 /// Sessions that fit.
 const SESSIONS_MAX: usize = 3;

@@ -3,7 +3,7 @@
 use super::Reply;
 use super::cycles::{self, End, Step, Transaction};
 use crate::history::{Action, Answer, Operation, is_linearizable};
-use rayos_kernel::base::prng::Prng;
+use rayos_base::prng::Prng;
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};
 

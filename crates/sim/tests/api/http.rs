@@ -1,7 +1,7 @@
 //! The HTTP API in a whole kernel: access, uploads and overload.
 
 use super::lab::Lab;
-use rayos_kernel::limits::{API_WORKERS_MAX, HTTP_CONNECTIONS_MAX};
+use rayos_base::limits::{API_WORKERS_MAX, HTTP_CONNECTIONS_MAX};
 
 const SETTINGS: &str = "token=correct-horse";
 

@@ -1,6 +1,6 @@
 //! Kernels at 10.77.0.1 and up, and three hosts with plain TCP sockets.
 
-use rayos_kernel::base::time::Duration;
+use rayos_base::time::Duration;
 use rayos_sim::Host;
 use rayos_sim::peer::Peer;
 use rayos_sim::segment::Segment;

@@ -1,6 +1,6 @@
 //! The SSH server in whole kernels: when it listens, which host key it has, and who gives way.
 
-use rayos_kernel::base::time::Duration;
+use rayos_base::time::Duration;
 use rayos_sim::peer::Peer;
 use rayos_sim::segment::Segment;
 use rayos_sim::{DiskSettings, Settings, World};

@@ -4,7 +4,7 @@ use super::lab::{Lab, Stream};
 use aes_gcm::Aes256Gcm;
 use aes_gcm::aead::{AeadInOut, KeyInit};
 use ed25519_dalek::{Signer, SigningKey};
-use rayos_kernel::base::digest::sha256;
+use rayos_base::digest::sha256;
 use rayos_ssh::HostKey;
 
 const VERSION: &[u8] = b"SSH-2.0-test";

@@ -1,10 +1,10 @@
 //! The store with wrong clocks, entries that crash a node, and small disks.
 
-use rayos_kernel::base::time::Duration;
-use rayos_kernel::base::wall_clock::TimeSource;
-use rayos_kernel::base::wall_time::WallTime;
-use rayos_kernel::cluster::database::{ApplyError, Database, request};
-use rayos_kernel::subsystem::{Answer, question};
+use rayos_base::oneshot::{Answer, question};
+use rayos_base::time::Duration;
+use rayos_base::wall_clock::TimeSource;
+use rayos_base::wall_time::WallTime;
+use rayos_kernel::cluster::kv::{ApplyError, Database, request};
 use rayos_sim::segment::Segment;
 use rayos_sim::{DiskSettings, InjectedPanic, Settings, World};
 use std::panic::resume_unwind;

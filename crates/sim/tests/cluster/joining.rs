@@ -1,6 +1,6 @@
 //! A machine joins a cluster with a token, and belongs to it from then on.
 
-use rayos_kernel::base::time::Duration;
+use rayos_base::time::Duration;
 use rayos_sim::segment::Segment;
 use rayos_sim::{DiskSettings, Settings, World};
 

@@ -1,6 +1,6 @@
 //! A pause of the host is not a failure of a node, and does not hide one.
 
-use rayos_kernel::base::time::Duration;
+use rayos_base::time::Duration;
 use rayos_sim::segment::Segment;
 use rayos_sim::{DiskSettings, Settings, World};
 use serde_json::Value;

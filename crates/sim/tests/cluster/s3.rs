@@ -1,7 +1,7 @@
 //! The S3 server beside forged, slow and greedy clients.
 
 use crate::api::lab::{Lab, Stream};
-use rayos_kernel::base::digest::{Hex, sha256};
+use rayos_base::digest::{Hex, sha256};
 
 /// An access key and its secret.
 pub struct Key(pub &'static str, pub String);

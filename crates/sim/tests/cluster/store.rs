@@ -1,6 +1,6 @@
 //! What one node of a cluster tells of the clients of another.
 
-use rayos_kernel::base::time::Duration;
+use rayos_base::time::Duration;
 use rayos_sim::segment::Segment;
 use rayos_sim::{DiskSettings, Settings, World};
 

@@ -1,6 +1,6 @@
 //! Servers behind a load balancer or the mesh that are killed or drained under load.
 
-use rayos_kernel::base::time::{Duration, Instant};
+use rayos_base::time::{Duration, Instant};
 use rayos_sim::peer::Peer;
 use rayos_sim::segment::Segment;
 use rayos_sim::{DiskSettings, Settings, World};

@@ -1,8 +1,8 @@
 //! DHCP clients and every kind of server, on a simulated link.
 
-use rayos_kernel::base::seeds::seeds;
-use rayos_kernel::base::time::Duration;
-use rayos_kernel::net::dhcp::{Flaw, Input, LEASE_FOR_EVER, MessageType};
+use rayos_base::seeds::seeds;
+use rayos_base::time::Duration;
+use rayos_dhcp::{Flaw, Input, LEASE_FOR_EVER, MessageType};
 use rayos_sim::dhcp::{DhcpServer, Fault, Link};
 use std::net::Ipv4Addr;
 

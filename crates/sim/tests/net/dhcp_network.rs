@@ -1,8 +1,8 @@
 //! Whole kernels and DHCP servers on one wire.
 
-use rayos_kernel::base::tenant::Tenant;
-use rayos_kernel::base::time::Duration;
-use rayos_kernel::net::dhcp::MessageType;
+use rayos_base::tenant::Tenant;
+use rayos_base::time::Duration;
+use rayos_dhcp::MessageType;
 use rayos_sim::dhcp::{DhcpHost, DhcpServer, Fault};
 use rayos_sim::segment::{Faults, Segment};
 use rayos_sim::{Settings, World};

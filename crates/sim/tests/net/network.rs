@@ -1,6 +1,6 @@
 //! Several kernels on one wire: they find each other and answer, whatever the wire does.
 
-use rayos_kernel::base::time::Duration;
+use rayos_base::time::Duration;
 use rayos_sim::segment::{DeviceShape, Faults, Segment};
 use rayos_sim::{Settings, World};
 

@@ -1,7 +1,7 @@
 //! Whole kernels and what time it is: from the real-time clock, and from a time server.
 
-use rayos_kernel::base::time::Duration;
-use rayos_kernel::base::wall_time::WallTime;
+use rayos_base::time::Duration;
+use rayos_base::wall_time::WallTime;
 use rayos_sim::dhcp::{DhcpHost, DhcpServer};
 use rayos_sim::segment::Segment;
 use rayos_sim::{Settings, World};

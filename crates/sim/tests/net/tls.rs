@@ -1,6 +1,6 @@
 //! TLS between whole kernels: the cluster's authority, mutual TLS, renewal, and time limits.
 
-use rayos_kernel::base::time::Duration;
+use rayos_base::time::Duration;
 use rayos_kernel::net::network::Network;
 use rayos_kernel::net::tls::Tls;
 use rayos_sim::peer::Peer;
@@ -197,7 +197,7 @@ fn half_a_handshake_and_an_idle_connection_are_closed_in_time() {
     world.run_with(&mut peer, Duration::from_secs(11), |_, _| false);
     assert!(!peer.socket(half).may_recv() && peer.socket(idle).may_recv());
     assert_eq!(tls(&mut world, 0).counters.timed_out, 1);
-    world.run_with(&mut peer, rayos_kernel::net::http::IDLE_TIME, |_, _| false);
+    world.run_with(&mut peer, rayos_http::IDLE_TIME, |_, _| false);
     assert!(!peer.socket(idle).may_recv());
     assert_eq!(tls(&mut world, 1).connections(), 0);
 }

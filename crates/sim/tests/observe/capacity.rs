@@ -1,8 +1,8 @@
 //! What is full says so, and is to be seen in `status` and `limits`.
 
-use rayos_kernel::base::time::{Duration, Instant};
-use rayos_kernel::base::trace::Kind;
-use rayos_kernel::limits::{CONFIG_PROBLEMS_MAX, LINE_MAX, TRACE_EVENTS_MAX};
+use rayos_base::limits::{CONFIG_PROBLEMS_MAX, LINE_MAX, TRACE_EVENTS_MAX};
+use rayos_base::time::{Duration, Instant};
+use rayos_base::trace::Kind;
 use rayos_kernel::subsystem::Machine;
 use rayos_sim::framed::{Answer, Decoder, Event};
 use rayos_sim::{Settings, World};

@@ -1,7 +1,7 @@
 //! What monitoring gets of a whole node: each measurement once, with one meaning.
 
-use rayos_kernel::base::measurement::Value;
-use rayos_kernel::base::time::Duration;
+use rayos_base::measurement::Value;
+use rayos_base::time::Duration;
 use rayos_sim::{DiskSettings, Settings, World};
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::discriminant;

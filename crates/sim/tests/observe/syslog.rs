@@ -1,7 +1,7 @@
 //! Log records that are sent to a syslog server on the same link.
 
-use rayos_kernel::base::log::Level;
-use rayos_kernel::base::time::Duration;
+use rayos_base::log::Level;
+use rayos_base::time::Duration;
 use rayos_kernel::subsystem::Machine;
 use rayos_sim::peer::Peer;
 use rayos_sim::segment::Segment;

@@ -1,7 +1,7 @@
 //! The threat monitor on whole kernels: what it notices, what it does, and what it refuses to do.
 
-use rayos_kernel::base::machine::PowerAction;
-use rayos_kernel::base::time::Duration;
+use rayos_base::machine::PowerAction;
+use rayos_base::time::Duration;
 use rayos_sim::attacks::stage::{SYN, Stage, TCP, TOKEN, call, host, times};
 use rayos_sim::attacks::{ATTACKS, HONEST};
 use rayos_sim::segment::Segment;

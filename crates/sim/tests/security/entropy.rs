@@ -1,7 +1,7 @@
 //! Keys are random on every machine that boots.
 
-use rayos_kernel::base::entropy::SeedSource;
-use rayos_kernel::base::time::Duration;
+use rayos_base::entropy::SeedSource;
+use rayos_base::time::Duration;
 use rayos_sim::{DiskSettings, Settings, World};
 use std::collections::BTreeSet;
 

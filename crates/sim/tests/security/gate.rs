@@ -1,8 +1,8 @@
 //! The one gate in whole kernels: what is not allowed is not done, by nobody and at no face.
 
-use rayos_kernel::base::capability::Capability;
-use rayos_kernel::base::digest::Digest;
-use rayos_kernel::base::time::Duration;
+use rayos_base::capability::Capability;
+use rayos_base::digest::Digest;
+use rayos_base::time::Duration;
 use rayos_kernel::security::Security;
 use rayos_kernel::shell::catalog::commands;
 use rayos_kernel::subsystem::{Action, Argument, Command, Word};
@@ -260,7 +260,7 @@ fn a_tenant_does_nothing_with_devices_before_it_is_granted_something() {
     let load = desk.ask("device load").text;
     assert!(load.contains("console"), "{load}");
     let handlers = &desk.0.kernel(0).around().handlers;
-    let tenant = rayos_kernel::base::tenant::Tenant::new(1).unwrap();
-    let counts = handlers.counts(tenant, rayos_kernel::drivers::handlers::Device::Console);
+    let tenant = rayos_base::tenant::Tenant::new(1).unwrap();
+    let counts = handlers.counts(tenant, rayos_kernel::handlers::Device::Console);
     assert!(counts.allowed > 0 && counts.denied > 0, "{counts:?}");
 }

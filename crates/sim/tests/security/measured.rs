@@ -1,7 +1,7 @@
 //! Measured boot in whole kernels, with a TPM that works, fails, stalls, and with none.
 
-use rayos_kernel::base::digest::{Digest, sha256};
-use rayos_kernel::base::time::Duration;
+use rayos_base::digest::{Digest, sha256};
+use rayos_base::time::Duration;
 use rayos_kernel::security::Security;
 use rayos_kernel::security::measured::record::Record;
 use rayos_kernel::security::measured::request::NV_INDEX;

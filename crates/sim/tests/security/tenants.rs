@@ -1,26 +1,24 @@
 //! Two tenants share a port: one far over its quota does not slow the other.
 
-use rayos_kernel::base::buffer::Buffer;
-use rayos_kernel::base::capability::{
+use rayos_base::buffer::Buffer;
+use rayos_base::capability::{
     Capability, CapabilitySet, Constraints, Order as CapabilityOrder, PortRange,
 };
-use rayos_kernel::base::config::AddressSource;
-use rayos_kernel::base::disk::{Disk, Disks};
-use rayos_kernel::base::network_port::{
-    Checksums, Frame, NetworkPort, Offload, PortCounters, PortFacts,
-};
-use rayos_kernel::base::service::ServiceSet;
-use rayos_kernel::base::subject::Subject;
-use rayos_kernel::base::tenant::Tenant;
-use rayos_kernel::base::time::{Duration, Instant};
-use rayos_kernel::drivers::handlers::{Device, DeviceHandlers, Resource};
+use rayos_base::disk::{Disk, Disks};
+use rayos_base::network_port::{Checksums, Frame, NetworkPort, Offload, PortCounters, PortFacts};
+use rayos_base::subject::Subject;
+use rayos_base::tenant::Tenant;
+use rayos_base::time::{Duration, Instant};
+use rayos_block::Queues;
+use rayos_kernel::config::AddressSource;
+use rayos_kernel::config::service::ServiceSet;
+use rayos_kernel::handlers::{Device, DeviceHandlers, Resource};
 use rayos_kernel::net::network::{Network, Setup};
-use rayos_kernel::net::packet::{Endpoint, protocol};
 use rayos_kernel::net::ports::Ports;
 use rayos_kernel::net::udp::UdpSocket;
-use rayos_kernel::storage::io::Queues;
 use rayos_kernel::workloads::load::{LoadView, Loads, Order, Work};
 use rayos_sim::SimDisk;
+use rayos_socket::packet::{Endpoint, protocol};
 use std::collections::VecDeque;
 use std::net::{IpAddr, Ipv6Addr};
 

@@ -1,12 +1,12 @@
 //! The simulated TPM: the kernel's own client finds in it what a TPM has.
 
-use rayos_kernel::base::digest::sha256;
-use rayos_kernel::base::time::{Duration, Instant};
-use rayos_kernel::base::token::Secret;
-use rayos_kernel::base::tpm::TpmFault;
-use rayos_kernel::drivers::tpm::client::{Answer, Client, ClientState, Job, Nonce, TpmError};
-use rayos_kernel::drivers::tpm::codec::bank::BankDigests;
+use rayos_base::digest::sha256;
+use rayos_base::time::{Duration, Instant};
+use rayos_base::token::Secret;
+use rayos_base::tpm::TpmFault;
 use rayos_sim::{SimTpm, TpmSettings};
+use rayos_tpm::client::{Answer, Client, ClientState, Job, Nonce, TpmError};
+use rayos_tpm::codec::bank::BankDigests;
 
 const INDEX: u32 = 0x0180_5250;
 

@@ -1,7 +1,7 @@
 //! A whole kernel talked to over the framed protocol.
 
-use rayos_kernel::base::machine::PowerAction;
-use rayos_kernel::base::time::Duration;
+use rayos_base::machine::PowerAction;
+use rayos_base::time::Duration;
 use rayos_sim::framed::{Decoder, Event};
 use rayos_sim::{Settings, World};
 

@@ -1,8 +1,8 @@
 //! A person at two consoles: what they type and what they see.
 
-use rayos_kernel::base::log::Level;
-use rayos_kernel::base::machine::PowerAction;
-use rayos_kernel::base::time::Duration;
+use rayos_base::log::Level;
+use rayos_base::machine::PowerAction;
+use rayos_base::time::Duration;
 use rayos_kernel::subsystem::Machine;
 use rayos_sim::{Settings, TextScreen, Wire, World};
 
@@ -257,7 +257,7 @@ fn what_is_shown_fits_the_screen() {
     let text = desk.text(SCREEN);
     assert!(text.lines().all(|line| line.chars().count() <= 100));
     // A long text goes on below itself, and nothing of it is cut off.
-    let limit = rayos_kernel::limits::LIMITS
+    let limit = rayos_base::limits::LIMITS
         .iter()
         .find(|limit| limit.reason.len() > 80);
     let reason = limit.expect("one has a long reason").reason;

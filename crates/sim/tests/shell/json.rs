@@ -1,8 +1,8 @@
 //! The JSON face, read by a parser that nobody here wrote.
 
-use rayos_kernel::base::prng::Prng;
-use rayos_kernel::base::report::{Report, Value};
-use rayos_kernel::shell::render::{Face, Rendering};
+use rayos_base::prng::Prng;
+use rayos_base::report::{Report, Value};
+use rayos_editor::render::{Face, Rendering};
 use rayos_sim::scenario::{self, Item, Scenario};
 use rayos_sim::{Settings, World};
 use std::path::Path;

@@ -1,8 +1,8 @@
 //! Commands whose answer comes later: how sessions wait for it, and how that ends.
 
-use rayos_kernel::base::disk::SECTOR_BYTES;
-use rayos_kernel::base::time::Duration;
-use rayos_kernel::limits::DISK_ERRANDS_MAX;
+use rayos_base::disk::SECTOR_BYTES;
+use rayos_base::limits::DISK_ERRANDS_MAX;
+use rayos_base::time::Duration;
 use rayos_sim::{DiskMood, Settings, TextScreen, Wire, World};
 
 const SERIAL: usize = 0;

@@ -3,8 +3,8 @@
 use std::fs;
 use std::path::Path;
 
+use rayos_editor::filter::FILTER_USAGE;
 use rayos_kernel::shell::catalog::commands;
-use rayos_kernel::shell::filter::FILTER_USAGE;
 use rayos_kernel::subsystem::{Command, UsageLine};
 use rayos_sim::scenario;
 

@@ -1,7 +1,7 @@
 //! A person at a terminal: what is pasted, narrow windows, long answers, files by name, a text editor.
 
-use rayos_kernel::base::time::Duration;
-use rayos_kernel::roster::ROSTER;
+use rayos_base::time::Duration;
+use rayos_kernel::registry::ROSTER;
 use rayos_sim::{DiskSettings, Settings, TextScreen, World};
 
 const DISK_MEBIBYTES: u64 = 24;

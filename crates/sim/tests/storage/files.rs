@@ -1,7 +1,7 @@
 //! Files and scripts in whole kernels, with a person at the screen.
 
-use rayos_kernel::base::prng::Prng;
-use rayos_kernel::base::time::Duration;
+use rayos_base::prng::Prng;
+use rayos_base::time::Duration;
 use rayos_sim::framed::Answer;
 use rayos_sim::{DiskSettings, Settings, TextScreen, World};
 

@@ -4,9 +4,9 @@
 //! flushed kept, lost or torn as chance wants it, and another kernel is booted on the copy. It must find what was
 //! acknowledged, and of the command that was running all or nothing.
 
-use rayos_kernel::base::prng::Prng;
-use rayos_kernel::base::seeds::seeds;
-use rayos_kernel::base::time::Duration;
+use rayos_base::prng::Prng;
+use rayos_base::seeds::seeds;
+use rayos_base::time::Duration;
 use rayos_sim::framed::{Answer, Decoder, Event};
 use rayos_sim::life::{Act, State, Texts, VOLUME};
 use rayos_sim::programs;

@@ -1,8 +1,8 @@
 //! A pool over two disks: each alone holds what was acknowledged while it was whole.
 
-use rayos_kernel::base::prng::Prng;
-use rayos_kernel::base::seeds::seeds;
-use rayos_kernel::base::time::Duration;
+use rayos_base::prng::Prng;
+use rayos_base::seeds::seeds;
+use rayos_base::time::Duration;
 use rayos_sim::{DiskFaults, DiskSettings, Settings, SimDisk, World};
 use std::collections::BTreeMap;
 

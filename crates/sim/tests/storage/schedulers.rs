@@ -1,7 +1,7 @@
 //! The claims of the book about schedulers.
 
-use rayos_kernel::base::time::Duration;
-use rayos_kernel::storage::io::schedulers::Policy;
+use rayos_base::time::Duration;
+use rayos_block::schedulers::Policy;
 use rayos_sim::ModelKind;
 use rayos_sim::schedulers::{self, Outcome, SHARES, Setting, Workload};
 

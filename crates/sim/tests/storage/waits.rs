@@ -1,6 +1,6 @@
 //! Commands that come before the disks are known, or the pool is there, wait for it.
 
-use rayos_kernel::base::time::Duration;
+use rayos_base::time::Duration;
 use rayos_sim::{DiskSettings, Settings, World};
 
 /// Large enough to be laid out.

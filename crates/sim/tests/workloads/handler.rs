@@ -1,10 +1,10 @@
 //! HTTP handlers, seen from their connections.
 
-use rayos_kernel::base::prng::Prng;
-use rayos_kernel::base::time::{Duration, Instant};
+use rayos_base::prng::Prng;
+use rayos_base::time::{Duration, Instant};
 use rayos_kernel::workloads::containers::program::{Instance, Program};
-use rayos_kernel::workloads::wasi::Connection;
 use rayos_sim::programs;
+use rayos_wasi::Connection;
 
 const GET: &str = "GET / HTTP/1.1\r\nHost: a\r\n\r\n";
 

@@ -1,12 +1,12 @@
 //! Hostile and damaged programs: each ends with its reason in the log, and a server beside it goes on.
 
 use crate::workloads::wasi::world;
-use rayos_kernel::base::prng::Prng;
-use rayos_kernel::base::time::Duration;
+use rayos_base::prng::Prng;
+use rayos_base::time::Duration;
 use rayos_kernel::workloads::containers::program::{Program, Turn};
-use rayos_kernel::workloads::wasi::{Arguments, Content, Errno, Guest, IMPORTS, NodeId, Stop};
 use rayos_sim::segment::Segment;
 use rayos_sim::{DiskSettings, Settings, World, hostile, programs};
+use rayos_wasi::{Arguments, Content, Errno, Guest, IMPORTS, NodeId, Stop};
 use std::collections::BTreeMap;
 
 struct Node(World);

@@ -1,7 +1,7 @@
 //! Pods on a whole machine: their tenants, their secrets, and updates that fail.
 
-use rayos_kernel::base::digest::Hex;
-use rayos_kernel::base::time::Duration;
+use rayos_base::digest::Hex;
+use rayos_base::time::Duration;
 use rayos_sim::segment::Segment;
 use rayos_sim::{DiskSettings, Settings, TpmSettings, World, programs};
 

@@ -2,12 +2,12 @@
 //!
 //! `RAYOS_WASI_SUITE` names a folder with the suite's compiled tests.
 
-use rayos_kernel::base::prng::Prng;
-use rayos_kernel::base::time::Instant;
-use rayos_kernel::base::wall_clock::WallClock;
+use rayos_base::prng::Prng;
+use rayos_base::time::Instant;
+use rayos_base::wall_clock::WallClock;
 use rayos_kernel::workloads::containers::program::{Program, Turn};
-use rayos_kernel::workloads::wasi::{Start, World};
 use rayos_sim::programs;
+use rayos_wasi::{Start, World};
 use std::cell::Cell;
 
 /// Whatever is in a file, it is refused, or its program ends or goes on, and nothing else happens.
@@ -76,7 +76,7 @@ pub fn world(
 
 mod interop {
     use super::*;
-    use rayos_kernel::workloads::wasi::{Content, Forest, NodeId};
+    use rayos_wasi::{Content, Forest, NodeId};
     use std::collections::BTreeMap;
     use std::fs;
     use std::path::Path;

@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use rayos_kernel::base::digest::{Hex, sha256};
+use rayos_base::digest::{Hex, sha256};
 use rayos_sim::{hostile, programs};
 use rayos_tests::lab::containers::{Node, compiled};
 use rayos_tests::lab::guest::Guest;

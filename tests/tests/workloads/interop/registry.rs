@@ -6,8 +6,8 @@ use std::net::TcpListener;
 use std::time::Duration;
 
 use anyhow::ensure;
-use rayos_kernel::base::digest::{Hex, sha256};
-use rayos_kernel::net::http::websocket::base64;
+use rayos_base::digest::{Hex, sha256};
+use rayos_http::websocket::base64;
 use rayos_sim::programs;
 use rayos_tests::lab::guest::Guest;
 use rayos_tests::lab::server::Server;

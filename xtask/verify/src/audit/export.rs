@@ -2,9 +2,9 @@
 
 use std::fmt;
 
-use rayos_kernel::base::digest::{DIGEST_BYTES, Digest, parse_hex};
-use rayos_kernel::base::subject::Subject;
-use rayos_kernel::base::time::Instant;
+use rayos_base::digest::{DIGEST_BYTES, Digest, parse_hex};
+use rayos_base::subject::Subject;
+use rayos_base::time::Instant;
 use rayos_kernel::security::audit::{
     BaseLine, Entry, EntryLine, Finding, HeadLine, Kept, Kind, Level, Link, Linked, Object,
     Outcome, Sealed, Sentence, Verb,

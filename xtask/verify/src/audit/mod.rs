@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::Context;
-use rayos_kernel::base::digest::{DIGEST_BYTES, Digest, Hex, parse_hex};
+use rayos_base::digest::{DIGEST_BYTES, Digest, Hex, parse_hex};
 use rayos_kernel::security::audit::verify;
 
 use self::export::Export;

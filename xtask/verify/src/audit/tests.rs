@@ -2,9 +2,9 @@
 
 use std::fmt::Write;
 
-use rayos_kernel::base::prng::Prng;
-use rayos_kernel::base::subject::Subject;
-use rayos_kernel::base::time::{Duration, Instant};
+use rayos_base::prng::Prng;
+use rayos_base::subject::Subject;
+use rayos_base::time::{Duration, Instant};
 use rayos_kernel::security::audit::{AuditTrail, Event, Kind, Level, Outcome, Verb};
 
 use super::{Export, judge};

@@ -1,10 +1,12 @@
 //! The drivers of AHCI, NVMe and USB on scripted devices. Accepted if a unit is driven at the end.
 
 use crate::messages;
-use rayos_kernel::base::{registers::Registers, time::Duration};
-use rayos_kernel::drivers::controller::{ControllerKind, Host, PAGE_BYTES};
-use rayos_kernel::drivers::{ahci, nvme, pci::config::SharedRegisters, usb};
-use rayos_kernel::memory::SharedMemory;
+use rayos_base::registers::Registers;
+use rayos_base::time::Duration;
+use rayos_drivers::controller::{ControllerKind, Host, PAGE_BYTES};
+use rayos_drivers::pci::config::SharedRegisters;
+use rayos_drivers::{ahci, nvme, usb};
+use rayos_platform::memory::SharedMemory;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Waker};

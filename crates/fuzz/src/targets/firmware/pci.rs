@@ -2,13 +2,14 @@
 
 use super::controllers::Script;
 use crate::{accepted, messages, padded};
-use rayos_kernel::base::time::Instant;
-use rayos_kernel::drivers::pci::messages::{Message, MessageTable, set_single};
-use rayos_kernel::drivers::pci::{
-    address::Address, assign, bars, capabilities::Capabilities, config::ConfigSpace, enumerate,
-    hot_plug::Slot,
-};
-use rayos_kernel::drivers::virtio::pci::PciTransport;
+use rayos_base::time::Instant;
+use rayos_drivers::pci::address::Address;
+use rayos_drivers::pci::capabilities::Capabilities;
+use rayos_drivers::pci::config::ConfigSpace;
+use rayos_drivers::pci::hot_plug::Slot;
+use rayos_drivers::pci::messages::{Message, MessageTable, set_single};
+use rayos_drivers::pci::{assign, bars, enumerate};
+use rayos_drivers::virtio::pci::PciTransport;
 use std::cell::Cell;
 use std::collections::BTreeMap;
 

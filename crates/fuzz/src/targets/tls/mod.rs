@@ -3,7 +3,7 @@
 mod null_cipher;
 
 use crate::{Harness, accepted, messages, padded};
-use rayos_kernel::net::http::websocket::base64;
+use rayos_http::websocket::base64;
 use rayos_tls::quic::Handshake;
 use rayos_tls::{Alpn, Authority, Buffers, Certificate, Config, Provider, Role, Roots};
 use std::sync::{LazyLock, OnceLock};

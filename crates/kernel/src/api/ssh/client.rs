@@ -1,15 +1,15 @@
 //! One SSH client: moves bytes between its stream and its sessions.
 
 use super::SshCounters;
-use crate::base::time::{Duration, Instant};
-use crate::base::verdict::Verdict;
-use crate::net::stream::{StreamId, StreamState, Streams};
 use crate::subsystem::SharedPipe;
 use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::net::IpAddr;
+use rayos_base::time::{Duration, Instant};
+use rayos_base::verdict::Verdict;
+use rayos_socket::stream::{StreamId, StreamState, Streams};
 use rayos_ssh::{Connection, Event, Fingerprint, Outcome, Program, Size, SshError, Stream};
 
 /// Time enough to type the passphrase of a key.

@@ -1,11 +1,11 @@
 //! `ssh`: the server, its clients, and the keys that may log in.
 
 use super::{PORT, Ssh, State, cluster_seed, tag};
-use crate::base::console::Console;
-use crate::base::evidence::{Deed, Suspect};
-use crate::base::report::{Report, Value};
 use crate::subsystem::*;
 use alloc::string::{String, ToString};
+use rayos_base::console::Console;
+use rayos_base::evidence::{Deed, Suspect};
+use rayos_base::report::{Report, Value};
 use rayos_ssh::Fingerprint;
 
 /// Enough for user@host.

@@ -8,30 +8,31 @@ mod commands;
 mod server;
 mod sftp;
 
-use crate::base::digest::{Digest, sha256};
-use crate::base::evidence::{self, Deed, Suspect};
-use crate::base::fixed::Text;
-use crate::base::job::Order;
-use crate::base::log::Level;
-use crate::base::measurement::Visit;
-use crate::base::metric::Usage;
-use crate::base::subject::Subject;
-use crate::base::time::{Duration, Instant};
 use crate::cluster::Cluster;
 use crate::net::network::Network;
-use crate::net::stream::ServicePorts;
 use crate::security::Security;
 use crate::security::audit::{self, Event, Kind, Outcome, Verb};
-use crate::security::offenders::household;
 use crate::storage::Storage;
-use crate::subsystem::{Answer, Around, Entry, Login, Saved, SharedPipe, Subsystem};
+use crate::subsystem::{Around, Entry, Login, Saved, SharedPipe, Subsystem};
 use alloc::boxed::Box;
 use alloc::string::{String, ToString};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use client::Notice;
 use core::net::IpAddr;
+use rayos_base::digest::{Digest, sha256};
+use rayos_base::evidence::{self, Deed, Suspect};
+use rayos_base::fixed::Text;
+use rayos_base::job::Order;
+use rayos_base::log::Level;
+use rayos_base::measurement::Visit;
+use rayos_base::metric::Usage;
+use rayos_base::offenders::household;
+use rayos_base::oneshot::Answer;
+use rayos_base::subject::Subject;
+use rayos_base::time::{Duration, Instant};
 use rayos_ssh::{Fingerprint, HostKey, Program};
+use rayos_tcp::ServicePorts;
 use server::Server;
 use sftp::Transfers;
 
@@ -47,7 +48,7 @@ limits! {
     /// Files that SFTP has open; the other operations on files are left to commands.
     SSH_OPEN_FILES_MAX = 2;
 }
-const _: () = assert!(SSH_OPEN_FILES_MAX < crate::limits::FILE_WORKS_MAX);
+const _: () = assert!(SSH_OPEN_FILES_MAX < rayos_base::limits::FILE_WORKS_MAX);
 
 pub const ENTRY: Entry = Entry {
     commands: &[commands::ROWS],

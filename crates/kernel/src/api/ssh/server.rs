@@ -5,14 +5,14 @@
 
 use super::client::{Client, End, Turn};
 use super::{PORT, SSH_SESSIONS_MAX, SSH_STRANGERS_MAX};
-use crate::base::digest::Digest;
-use crate::base::time::Instant;
-use crate::net::fairness;
-use crate::net::stream::Streams;
 use crate::subsystem::SharedPipe;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::cmp::Reverse;
+use rayos_base::digest::Digest;
+use rayos_base::time::Instant;
+use rayos_socket::fairness;
+use rayos_socket::stream::Streams;
 use rayos_ssh::{Connection, Event, Fingerprint, HostKey, Outcome, Work};
 
 /// Few enough that a newcomer is heard before a flood can displace it.

@@ -2,10 +2,10 @@
 
 use super::rig::{HOST, OTHER, Rig, body, status};
 use crate::api::live::LIVE_WATCHERS_MAX;
-use crate::base::measurement::{Measurement, Value};
-use crate::base::subject::Subject;
-use crate::limits::API_WORKERS_MAX;
-use crate::net::stream::{StreamId, StreamState, Streams};
+use rayos_base::limits::API_WORKERS_MAX;
+use rayos_base::measurement::{Measurement, Value};
+use rayos_base::subject::Subject;
+use rayos_socket::stream::{StreamId, StreamState, Streams};
 use std::string::String;
 use std::vec::Vec;
 

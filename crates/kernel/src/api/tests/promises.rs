@@ -2,11 +2,11 @@
 
 use super::rig::{HOST, OTHER, Rig, body, status};
 use crate::api::web::METRICS_PORT;
-use crate::base::asker::Asker;
-use crate::base::subject::Subject;
-use crate::base::time::Duration;
-use crate::limits::{API_ANSWER_BYTES, API_WORKERS_MAX};
-use crate::net::stream::Streams;
+use rayos_base::asker::Asker;
+use rayos_base::limits::{API_ANSWER_BYTES, API_WORKERS_MAX};
+use rayos_base::subject::Subject;
+use rayos_base::time::Duration;
+use rayos_socket::stream::Streams;
 use std::format;
 use std::string::String;
 use std::vec::Vec;

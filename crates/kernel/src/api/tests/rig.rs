@@ -2,19 +2,19 @@
 
 use crate::api::Api;
 use crate::api::web::{HTTP_PORT, PORTS};
-use crate::base::asker::Asker;
-use crate::base::config::HostNames;
-use crate::base::fixed::Text;
-use crate::base::span::Spans;
-use crate::base::time::{Duration, Instant};
-use crate::base::token::Token;
-use crate::limits::API_WORKERS_MAX;
-use crate::net::http::Server;
-use crate::net::stream::memory::MemoryStreams;
-use crate::net::stream::{StreamId, Streams};
+use crate::config::HostNames;
 use crate::observe::history::History;
 use crate::subsystem::Route;
 use core::net::{IpAddr, Ipv4Addr};
+use rayos_base::asker::Asker;
+use rayos_base::fixed::Text;
+use rayos_base::limits::API_WORKERS_MAX;
+use rayos_base::span::Spans;
+use rayos_base::time::{Duration, Instant};
+use rayos_base::token::Token;
+use rayos_http::Server;
+use rayos_socket::stream::memory::MemoryStreams;
+use rayos_socket::stream::{StreamId, Streams};
 use std::string::String;
 use std::vec::Vec;
 

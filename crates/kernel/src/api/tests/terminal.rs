@@ -2,7 +2,7 @@
 
 use super::rig::{HOST, Rig, status};
 use crate::api::terminal::TERMINALS_MAX;
-use crate::net::stream::{StreamId, Streams};
+use rayos_socket::stream::{StreamId, Streams};
 use std::string::String;
 use std::vec::Vec;
 

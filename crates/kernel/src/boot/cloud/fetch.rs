@@ -4,13 +4,13 @@
 
 use super::settings::translate;
 use super::volume;
-use crate::base::disk::{DiskOperation, DiskRequest, SECTOR_BYTES};
-use crate::base::time::Duration;
-use crate::limits::DISKS_MAX;
 use crate::sched;
 use crate::subsystem::Machine;
 use alloc::string::String;
 use alloc::vec::Vec;
+use rayos_base::disk::{DiskOperation, DiskRequest, SECTOR_BYTES};
+use rayos_base::limits::DISKS_MAX;
+use rayos_base::time::Duration;
 
 const PATIENCE: Duration = Duration::from_secs(10);
 /// If an interrupt does not come sooner.

@@ -2,7 +2,7 @@
 
 use super::settings::translate;
 use super::volume;
-use crate::base::prng::Prng;
+use rayos_base::prng::Prng;
 use std::string::String;
 use std::vec::Vec;
 

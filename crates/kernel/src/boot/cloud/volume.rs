@@ -2,10 +2,10 @@
 //!
 //! Limits: `FILE_BYTES_MAX` of a file, `ENTRIES_MAX` of the root directory.
 
-use crate::base::disk::SECTOR_BYTES;
-use crate::storage::fat::{FatError, Geometry, Reading, Sector, Sectors, Stage, Stamp, Stop, Walk};
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
+use rayos_base::disk::SECTOR_BYTES;
+use rayos_fat::{FatError, Geometry, Reading, Sector, Sectors, Stage, Stamp, Stop, Walk};
 
 const NAMES: [&str; 3] = ["meta-data", "network-config", "user-data"];
 const FILE_BYTES_MAX: usize = 64 << 10;

@@ -1,8 +1,8 @@
 //! Logs made by hand, whole, damaged and hostile.
 
 use super::*;
-use crate::base::prng::Prng;
 use crate::security::measured::format::EV_NO_ACTION;
+use rayos_base::prng::Prng;
 use std::vec::Vec as Bytes;
 
 const SHA1: (u16, u16) = (4, 20);

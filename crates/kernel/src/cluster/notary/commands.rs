@@ -2,11 +2,6 @@
 
 use super::Notary;
 use super::document::Document;
-use crate::base::digest::{Hex, sha256};
-use crate::base::fixed::Text;
-use crate::base::report::{Report, Value};
-use crate::base::time::{Duration, Instant};
-use crate::cluster::bft::{Bft, Lie, Lies, Refusal};
 use crate::security::Security;
 use crate::security::measured::boot::Root;
 use crate::storage::Storage;
@@ -14,6 +9,11 @@ use crate::storage::commands::files::read_whole;
 use crate::subsystem::*;
 use alloc::string::String;
 use alloc::vec::Vec;
+use rayos_base::digest::{Hex, sha256};
+use rayos_base::fixed::Text;
+use rayos_base::report::{Report, Value};
+use rayos_base::time::{Duration, Instant};
+use rayos_pbft::{Bft, Lie, Lies, Refusal};
 
 pub const NODE: Word = Word::Number {
     least: 1,

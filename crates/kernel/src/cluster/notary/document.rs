@@ -1,13 +1,13 @@
 //! A certificate as people keep it: with the members' keys.
 
 use super::keys::Ed25519;
-use crate::base::digest::{Hex, parse_hex};
-use crate::base::report::Report;
-use crate::cluster::bft::{Certificate, Checkpoint, Forged, Keyring, Lineage, Members};
-use crate::cluster::raft::{Reader, Unreadable, Writer};
 use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use rayos_base::codec::{Reader, Unreadable, Writer};
+use rayos_base::digest::{Hex, parse_hex};
+use rayos_base::report::Report;
+use rayos_pbft::{Certificate, Checkpoint, Forged, Keyring, Lineage, Members};
 
 const VERSION: u8 = 1;
 /// Of a line of digits.
@@ -127,11 +127,11 @@ fn read(digits: &str) -> Result<Document, Unreadable> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::time::Instant;
-    use crate::cluster::bft::{Change, Member, Party, Recovery, Settings, Start};
-    use crate::storage::log::LogModel;
     use alloc::rc::Rc;
     use ed25519_dalek::SigningKey;
+    use rayos_base::time::Instant;
+    use rayos_pbft::{Change, Member, Party, Recovery, Settings, Start};
+    use rayos_wal::LogModel;
 
     /// An entry of a ledger whose founder has admitted another node.
     fn document() -> Document {

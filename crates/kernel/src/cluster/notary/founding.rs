@@ -5,12 +5,12 @@
 //! the keys, shows later whether somebody was in between. A node that comes later is told the name, and finds the
 //! founders by it.
 
-use crate::base::digest::Digest;
-use crate::base::time::{Duration, Instant};
-use crate::cluster::bft::{BFT_MEMBERS_MAX, Member, Members, NAME_BYTES, PublicKey};
-use crate::cluster::raft::{Reader, Unreadable, Writer};
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
+use rayos_base::codec::{Reader, Unreadable, Writer};
+use rayos_base::digest::Digest;
+use rayos_base::time::{Duration, Instant};
+use rayos_pbft::{BFT_MEMBERS_MAX, Member, Members, NAME_BYTES, PublicKey};
 
 /// Founding messages; those of the members among themselves have another one.
 const VERSION: u8 = 2;

@@ -5,15 +5,16 @@
 
 use super::running::Running;
 use super::sealing;
-use crate::base::digest::{DIGEST_BYTES, Digest, Hex, parse_hex};
-use crate::base::time::Instant;
-use crate::drivers::tpm::client::{Answer as Answered, Nonce};
 use crate::security::Security;
 use crate::security::audit::Chain;
 use crate::security::measured::request::{Request, TpmRequest};
-use crate::subsystem::{Answer, Around};
+use crate::subsystem::Around;
 use alloc::format;
 use alloc::string::String;
+use rayos_base::digest::{DIGEST_BYTES, Digest, Hex, parse_hex};
+use rayos_base::oneshot::Answer;
+use rayos_base::time::Instant;
+use rayos_tpm::client::{Answer as Answered, Nonce};
 
 pub struct Heads {
     boot: [u8; 4],

@@ -1,11 +1,11 @@
 //! Signatures by Ed25519, and MACs with a key for each two members.
 
-use crate::base::digest::{Digest, sha256};
-use crate::cluster::bft::{Era, Keyring, Signature, Signatures, Signer, Statement, Tag, Verifier};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use ed25519_dalek::{Signer as _, SigningKey, VerifyingKey};
 use hmac::{Hmac, KeyInit, Mac};
+use rayos_base::digest::{Digest, sha256};
+use rayos_pbft::{Era, Keyring, Signature, Signatures, Signer, Statement, Tag, Verifier};
 use sha2::Sha256;
 
 /// With this node's secret key, or without one to check signatures.
@@ -74,7 +74,7 @@ impl Signatures for Keys {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::bft::{Lineage, Member, Members};
+    use rayos_pbft::{Lineage, Member, Members};
 
     #[test]
     fn only_its_two_members_can_make_a_tag() {

@@ -3,11 +3,11 @@
 use super::commands::{NODE, PATIENCE, enter, is_read, show};
 use super::running::Running;
 use super::{Notary, Stage};
-use crate::base::digest::{Hex, parse_hex};
-use crate::base::report::Report;
-use crate::cluster::bft::{Change, Member, Sizes};
 use crate::subsystem::*;
 use ed25519_dalek::VerifyingKey;
+use rayos_base::digest::{Hex, parse_hex};
+use rayos_base::report::Report;
+use rayos_pbft::{Change, Member, Sizes};
 
 pub const ROWS: Rows = &[more(
     "bft",

@@ -1,8 +1,8 @@
 //! What a notary's log holds beside the records of the agreement.
 
-use crate::cluster::bft::{Members, PublicKey};
-use crate::cluster::raft::{Reader, Unreadable, Writer};
 use alloc::vec::Vec;
+use rayos_base::codec::{Reader, Unreadable, Writer};
+use rayos_pbft::{Members, PublicKey};
 
 /// Records of the agreement have version 1.
 const VERSION: u8 = 2;

@@ -5,20 +5,21 @@ use super::founding::Introduction;
 use super::keys::Ed25519;
 use super::record::Own;
 use super::sealing::Secret;
-use crate::base::disk::SECTOR_BYTES;
-use crate::base::job::Order;
-use crate::base::time::{Duration, Instant};
 use crate::cluster::Cluster;
-use crate::cluster::bft::{
+use crate::subsystem::Around;
+use alloc::rc::Rc;
+use alloc::vec::Vec;
+use rayos_base::codec::Unreadable;
+use rayos_base::disk::SECTOR_BYTES;
+use rayos_base::job::Order;
+use rayos_base::oneshot::{Answer, Reply};
+use rayos_base::time::{Duration, Instant};
+use rayos_pbft::{
     Certificate, Checked, Keyring, Member, Members, Party, Recovery, Sequence, Settings, Signer,
     Start,
 };
-use crate::cluster::raft::Unreadable;
-use crate::cluster::transport::Channel;
-use crate::storage::log::Log;
-use crate::subsystem::{Answer, Around, Reply};
-use alloc::rc::Rc;
-use alloc::vec::Vec;
+use rayos_peer::Channel;
+use rayos_wal::Log;
 
 /// The ledger's newest entries may take so much of the log: they are in it twice, beside what is being agreed on.
 const AREA_PART: u64 = 6;

@@ -1,12 +1,14 @@
 //! A node's secret key: in the TPM if there is one, else on the disk.
 
 use super::record::Own;
-use crate::cluster::bft::PublicKey;
 use crate::security::ask_tpm;
 use crate::security::measured::request::{Request, TpmRequest};
-use crate::storage::log::{Log, Lsn};
-use crate::subsystem::{Answer, Around, Failure, question};
+use crate::subsystem::Around;
 use ed25519_dalek::SigningKey;
+use rayos_base::failure::Failure;
+use rayos_base::oneshot::{Answer, question};
+use rayos_pbft::PublicKey;
+use rayos_wal::{Log, Lsn};
 
 #[derive(Clone)]
 pub struct Secret {

@@ -6,24 +6,26 @@ use super::record::Own;
 use super::running::Running;
 use super::sealing::{self, Secret};
 use super::{CRASHED, Notary, Stage};
-use crate::base::log::Level;
-use crate::base::measurement::{Value, Visit, hand_out};
-use crate::base::pause::PauseCursor;
-use crate::base::time::Instant;
 use crate::cluster::Cluster;
-use crate::cluster::bft::{self, BFT_BATCH_BYTES, Member, Members, Recovery};
-use crate::cluster::raft::Unreadable;
-use crate::cluster::transport::{Channel, PeerState};
-use crate::limits::LOG_SMALL_BATCH_BYTES;
 use crate::security::Security;
 use crate::security::measured::boot::Root;
 use crate::security::measured::request::{KeySlot, Request, TpmRequest};
 use crate::storage::Storage;
-use crate::storage::log::{Log, Lsn};
-use crate::subsystem::{Around, Entry, Failure, LogArea, Subsystem};
+use crate::subsystem::{Around, Entry, Subsystem};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use ed25519_dalek::SigningKey;
+use rayos_base::codec::Unreadable;
+use rayos_base::failure::Failure;
+use rayos_base::limits::LOG_SMALL_BATCH_BYTES;
+use rayos_base::log::Level;
+use rayos_base::measurement::{Value, Visit, hand_out};
+use rayos_base::pause::PauseCursor;
+use rayos_base::time::Instant;
+use rayos_pbft::{BFT_BATCH_BYTES, Member, Members, Recovery};
+use rayos_peer::{Channel, PeerState};
+use rayos_wal::LogArea;
+use rayos_wal::{Log, Lsn};
 
 /// The key, the members, votes and the newest entries.
 const LOG: LogArea = LogArea::small("notary", 30, 2);
@@ -39,7 +41,7 @@ pub const ENTRY: Entry = Entry {
         super::membership::ROWS,
         super::commands::AUDIT_ROWS,
     ],
-    limits: &[bft::OWN],
+    limits: &[rayos_pbft::OWN],
     logs: &[LOG],
     ..Entry::of(|around| Box::new(Notary::new(around)))
 };

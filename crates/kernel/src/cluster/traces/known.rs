@@ -1,10 +1,10 @@
 //! A span as any node tells it, and its bytes.
 
-use crate::base::span::{Context, Kind, Span, SpanId, TraceId, Value};
-use crate::base::time::Instant;
-use crate::cluster::raft::{Reader, Unreadable, Writer};
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
+use rayos_base::codec::{Reader, Unreadable, Writer};
+use rayos_base::span::{Context, Kind, Span, SpanId, TraceId, Value};
+use rayos_base::time::Instant;
 
 /// Times are those of the node that tells it: how long it runs, by its own clock.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -32,7 +32,7 @@ impl Known {
             };
             ((*name).into(), value)
         };
-        let event = |event: &crate::base::span::Event| (event.name.into(), event.at);
+        let event = |event: &rayos_base::span::Event| (event.name.into(), event.at);
         Self {
             node,
             id: span.context.span,

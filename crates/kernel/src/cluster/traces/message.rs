@@ -1,9 +1,10 @@
 //! What nodes tell each other about traces.
 
 use super::known::{Known, emit_context, parse_context};
-use crate::base::span::{Context, TraceId};
-use crate::cluster::raft::{Position, Reader, Unreadable, Writer};
 use alloc::vec::Vec;
+use rayos_base::codec::{Reader, Unreadable, Writer};
+use rayos_base::span::{Context, TraceId};
+use rayos_raft::Position;
 
 const VERSION: u8 = 1;
 
@@ -42,7 +43,7 @@ impl Message {
                 emit_context(*context, out.u8(1).u64(*number));
             }
             Self::Entry(entry) => {
-                out.u8(2).position(entry.at).u8(entry.is_yours.into());
+                out.u8(2).put(entry.at).u8(entry.is_yours.into());
                 emit_context(entry.context, &mut out);
             }
             Self::Question { number, trace } => {
@@ -63,7 +64,7 @@ impl Message {
                 context: parse_context(&mut reader)?,
             },
             2 => Self::Entry(Entry {
-                at: reader.position()?,
+                at: reader.get()?,
                 is_yours: reader.flag()?,
                 context: parse_context(&mut reader)?,
             }),
@@ -89,9 +90,9 @@ impl Message {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::prng::Prng;
-    use crate::base::span::{Kind, Spans};
-    use crate::base::time::Instant;
+    use rayos_base::prng::Prng;
+    use rayos_base::span::{Kind, Spans};
+    use rayos_base::time::Instant;
 
     fn messages() -> [Message; 4] {
         let mut spans = Spans::new(1);

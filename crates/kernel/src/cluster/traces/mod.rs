@@ -8,14 +8,14 @@ pub mod message;
 pub use known::Known;
 pub use message::Entry;
 
-use super::transport::{CLUSTER_MESSAGE_BYTES_MAX, Channel, PeerState, Transport};
-use crate::base::fixed::{Queue, Ring, Vec as FixedVec};
-use crate::base::metric::Usage;
-use crate::base::span::{Context, Spans, TraceId};
-use crate::base::time::{Duration, Instant};
-use crate::subsystem::Reply;
 use alloc::vec::Vec;
 use message::Message;
+use rayos_base::fixed::{Queue, Ring, Vec as FixedVec};
+use rayos_base::metric::Usage;
+use rayos_base::oneshot::Reply;
+use rayos_base::span::{Context, Spans, TraceId};
+use rayos_base::time::{Duration, Instant};
+use rayos_peer::{CLUSTER_MESSAGE_BYTES_MAX, Channel, PeerState, Transport};
 
 limits! {
     /// Traced writes of other nodes, and as many entries, that are on their way here.
@@ -114,7 +114,7 @@ impl Traces {
             reply,
         };
         let kept = self.questions.push(question);
-        crate::invariant!(kept.is_ok(), "there was room for a question");
+        invariant!(kept.is_ok(), "there was room for a question");
         Ok(())
     }
 
@@ -167,7 +167,7 @@ impl Traces {
 
 /// What this node knows of a trace.
 pub fn known(spans: &Spans, node: u8, trace: TraceId) -> Vec<Known> {
-    let is_of = |span: &&crate::base::span::Span| span.context.trace == trace;
+    let is_of = |span: &&rayos_base::span::Span| span.context.trace == trace;
     let ended = spans.ended().1.filter(is_of);
     let ended = ended.map(|span| Known::of(node, span, true));
     let live = spans.live().filter(is_of);

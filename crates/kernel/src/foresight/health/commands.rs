@@ -4,9 +4,9 @@ use super::inject::FILE_LIMIT;
 use super::signals::{CATEGORIES, Signal};
 use super::trend::ONE;
 use super::watch::{Severity, Watch};
-use crate::base::report::{Report, Value};
 use crate::foresight::Foresight;
 use crate::subsystem::*;
+use rayos_base::report::{Report, Value};
 
 const TROUBLE: Argument = required("TROUBLE", Word::Keyword(&["memory", "files"]));
 const SECONDS: Argument = required(

@@ -1,15 +1,16 @@
 //! Real trouble on purpose: uses up the node's memory or its file space.
 
-use crate::base::time::Duration;
 use crate::foresight::{PERIOD, Running};
-use crate::memory::control::control;
 use crate::storage::Storage;
 use crate::storage::commands::files;
-use crate::storage::files::Act;
-use crate::subsystem::{Around, Cx, Failure};
+use crate::subsystem::{Around, Cx};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
+use rayos_base::failure::Failure;
+use rayos_base::time::Duration;
+use rayos_fat::files::Act;
+use rayos_platform::memory::control::control;
 
 const BLOCK_BYTES: usize = 64 << 10;
 /// So that no tick takes long, and no file much memory.

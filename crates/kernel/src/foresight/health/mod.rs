@@ -15,10 +15,10 @@ mod weights;
 
 use self::watch::{Key, Measure, Severity, Watch};
 use super::remember;
-use crate::base::metric::Usage;
-use crate::base::time::Instant;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
+use rayos_base::metric::Usage;
+use rayos_base::time::Instant;
 
 limits! {
     /// Signals that are watched, 250 bytes each: one for each container, and those of disks, cards and the node.

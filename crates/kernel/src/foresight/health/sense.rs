@@ -2,16 +2,16 @@
 
 use super::signals::Signal;
 use super::watch::{Key, Measure};
-use crate::base::fixed::Text;
-use crate::base::measurement::{Measurement, Value};
-use crate::base::time::Duration;
-use crate::limits::{DISKS_MAX, IO_REQUESTS_MAX};
 use crate::net::network::Network;
 use crate::storage::Storage;
 use crate::subsystem::Around;
 use crate::workloads::containers::Containers;
 use crate::workloads::name::Name;
 use alloc::vec::Vec;
+use rayos_base::fixed::Text;
+use rayos_base::limits::{DISKS_MAX, IO_REQUESTS_MAX};
+use rayos_base::measurement::{Measurement, Value};
+use rayos_base::time::Duration;
 
 pub const LATENCY_LIMIT: Duration = Duration::from_secs(1);
 /// Of a thousand transfers or segments, so many fail.

@@ -3,9 +3,9 @@
 use super::signals::{CATEGORIES, Signal};
 use super::watch::{Key, Measure, Severity, Watch};
 use super::{Health, WATCHES_MAX};
-use crate::base::fixed::Text;
-use crate::base::time::Instant;
 use crate::foresight::PERIOD;
+use rayos_base::fixed::Text;
+use rayos_base::time::Instant;
 
 fn at(sample: u64) -> Instant {
     Instant::from_nanos(sample * PERIOD.as_nanos())

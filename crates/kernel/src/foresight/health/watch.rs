@@ -3,10 +3,10 @@
 use super::signals::{Family, Signal};
 use super::trend::{self, MEANINGS, ONE, Trend, Weights};
 use super::weights;
-use crate::base::time::{Duration, Instant};
 use crate::foresight::PERIOD;
 use crate::workloads::name::Name;
 use core::fmt;
+use rayos_base::time::{Duration, Instant};
 
 /// A warning begins at this confidence, and ends below the other one.
 const WARN_FROM: i64 = ONE * 3 / 4;

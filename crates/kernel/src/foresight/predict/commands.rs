@@ -3,10 +3,10 @@
 use super::forecaster::{Forecaster, Model};
 use super::resources::{NAMES, RESOURCES};
 use super::{Predictor, SCALES};
-use crate::base::foresight_settings::Reserve;
-use crate::base::report::{Report, Value};
+use crate::config::foresight::Reserve;
 use crate::foresight::Foresight;
 use crate::subsystem::*;
+use rayos_base::report::{Report, Value};
 
 const RESOURCE: Argument = optional("RESOURCE", Word::Keyword(&NAMES));
 const POLICY: Argument = required("POLICY", Word::Keyword(&Reserve::NAMES));

@@ -12,10 +12,10 @@ mod tests;
 use self::forecaster::{Anomaly, Forecaster, Lengths};
 use self::resources::{RESOURCES, Totals};
 use super::{PERIOD, remember};
-use crate::base::metric::Usage;
-use crate::base::time::{Duration, Instant};
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
+use rayos_base::metric::Usage;
+use rayos_base::time::{Duration, Instant};
 
 limits! {
     /// Resources that are forecast.

@@ -1,10 +1,10 @@
 //! The resources that are forecast, and the measurements that they come from.
 
 use super::RESOURCES_MAX;
-use crate::base::measurement::{Measurement, Value};
-use crate::base::time::Duration;
 use crate::net::network::Network;
 use crate::subsystem::Around;
+use rayos_base::measurement::{Measurement, Value};
+use rayos_base::time::Duration;
 
 #[derive(Clone, Copy)]
 enum Form {
@@ -73,7 +73,7 @@ pub const RESOURCES: [Resource; RESOURCES_MAX] = resources! {
     log_records_per_s "log_records" PerSecond 1;
 };
 
-pub const NAMES: [&str; RESOURCES_MAX] = crate::names!(RESOURCES);
+pub const NAMES: [&str; RESOURCES_MAX] = names!(RESOURCES);
 
 impl Resource {
     const fn name(&self) -> &'static str {

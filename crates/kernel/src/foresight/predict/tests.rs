@@ -2,7 +2,7 @@
 
 use super::SCALES;
 use super::forecaster::{Forecaster, Model};
-use crate::base::prng::Prng;
+use rayos_base::prng::Prng;
 
 /// Feeds 2000 samples; gives the places of anomalies.
 fn fed(mut value: impl FnMut(u64, &mut Prng) -> u64) -> (Forecaster, Vec<u64>) {

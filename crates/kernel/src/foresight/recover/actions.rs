@@ -1,22 +1,23 @@
 //! The strategies: their preconditions, actions and verified effects.
 
-use crate::base::foresight_settings::Strategy::{self, *};
-use crate::base::machine::PowerAction;
-use crate::base::time::{Duration, Instant};
-use crate::drivers::devices::ResetError;
-use crate::drivers::devices::view::DeviceView;
-use crate::drivers::pci::address::Address;
-use crate::memory::control::control;
-use crate::mesh::gateway::Gateway;
+use crate::clients::Outbound;
+use crate::config::foresight::Strategy::{self, *};
+use crate::mesh::gateway::Mesh;
 use crate::net::network::Network;
-use crate::outbound::Outbound;
 use crate::storage::Storage;
-use crate::subsystem::{Around, Cx, Failure};
+use crate::subsystem::{Around, Cx};
 use crate::workloads::containers::{Containers, ProgramUse};
 use crate::workloads::name::Name;
 use crate::workloads::reclaim;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
+use rayos_base::failure::Failure;
+use rayos_base::machine::PowerAction;
+use rayos_base::time::{Duration, Instant};
+use rayos_drivers::devices::ResetError;
+use rayos_drivers::devices::view::DeviceView;
+use rayos_drivers::pci::address::Address;
+use rayos_platform::memory::control::control;
 
 pub const LIMIT: Duration = Duration::from_secs(60);
 /// Containers keep an eighth of their share.
@@ -160,13 +161,14 @@ async fn defragment(cx: &mut Cx) -> Result<(), Failure> {
 }
 
 fn cached(around: &Around) -> usize {
-    around.get::<Outbound>().resolver().cached(around.now()) + around.get::<Gateway>().idle.len()
+    around.get::<Outbound>().resolver().cached(around.now())
+        + around.get::<Mesh>().gateway.idle.len()
 }
 
 async fn flush_caches(cx: &mut Cx) -> Result<(), Failure> {
     cx.with(|around, _| {
         around.get_mut::<Outbound>().forget_names();
-        around.get_mut::<Gateway>().idle.expire();
+        around.get_mut::<Mesh>().gateway.idle.expire();
     });
     verify(
         cx,

@@ -2,15 +2,15 @@
 
 use super::table::{cool_down, effect, remedies};
 use super::{Outcome, actions};
-use crate::base::fixed::Text;
-use crate::base::foresight_settings::{Strategy, StrategySet};
-use crate::base::report::{Report, Value};
+use crate::config::foresight::{Strategy, StrategySet};
 use crate::foresight::Foresight;
 use crate::subsystem::*;
 use crate::workloads::containers::Containers;
 use crate::workloads::name::Name;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
+use rayos_base::fixed::Text;
+use rayos_base::report::{Report, Value};
 
 const STRATEGY: Argument = required("STRATEGY", Word::Keyword(&Strategy::NAMES));
 

@@ -15,13 +15,13 @@ use super::health::Health;
 use super::health::trend::ONE;
 use super::health::watch::{Key, Severity, Watch};
 use super::remember;
-use crate::base::foresight_settings::{Strategy, StrategySet};
-use crate::base::metric::Usage;
-use crate::base::time::{Duration, Instant};
+use crate::config::foresight::{Strategy, StrategySet};
 use crate::workloads::name::Name;
 use alloc::collections::VecDeque;
 use alloc::string::String;
 use alloc::vec::Vec;
+use rayos_base::metric::Usage;
+use rayos_base::time::{Duration, Instant};
 
 limits! {
     /// Attempts to recover from one trouble, before it is left to a person.

@@ -1,8 +1,8 @@
 //! The decision table: the strategies for each warning, in their order.
 
-use crate::base::foresight_settings::Strategy::{self, *};
-use crate::base::time::Duration;
+use crate::config::foresight::Strategy::{self, *};
 use crate::foresight::health::signals::Signal;
+use rayos_base::time::Duration;
 
 /// One that ends the node stands last, and is used only in an emergency that the others have not ended.
 pub const fn remedies(signal: Signal) -> &'static [Strategy] {

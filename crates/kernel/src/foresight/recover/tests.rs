@@ -1,12 +1,12 @@
 //! The decision table row by row, over troubles that nothing cures.
 
 use super::{Decision, Outcome, Recovery};
-use crate::base::fixed::Text;
-use crate::base::foresight_settings::StrategySet;
-use crate::base::time::{Duration, Instant};
+use crate::config::foresight::StrategySet;
 use crate::foresight::health::Health;
 use crate::foresight::health::signals::Signal::{self, *};
 use crate::foresight::health::watch::{Key, Measure};
+use rayos_base::fixed::Text;
+use rayos_base::time::{Duration, Instant};
 
 /// Each decision with its second, while the signal has that level in percent.
 fn decided(

@@ -1,15 +1,16 @@
 //! Carries out what recovery has decided.
 
 use super::{ATTEMPTS_MAX, Decision, Outcome, actions};
-use crate::base::foresight_settings::Strategy;
-use crate::base::log::Level;
+use crate::config::foresight::Strategy;
 use crate::foresight::Foresight;
 use crate::foresight::health::Health;
 use crate::foresight::health::signals::Signal;
 use crate::foresight::health::watch::Watch;
-use crate::subsystem::{Around, Failure};
+use crate::subsystem::Around;
 use crate::workloads::containers::Containers;
 use crate::workloads::name::Name;
+use rayos_base::failure::Failure;
+use rayos_base::log::Level;
 
 impl Foresight {
     pub(in crate::foresight) fn recover(&mut self, around: &mut Around) {

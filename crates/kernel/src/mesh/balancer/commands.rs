@@ -1,18 +1,18 @@
 //! `lb`: load balancers and their back ends.
 
 use super::{Balancer, Balancers, UNKNOWN};
-use crate::base::report::Report;
-use crate::mesh::backend::Duty;
-use crate::mesh::gateway::registry::endpoint;
-use crate::mesh::options::{offer, read};
 use crate::mesh::overview;
-use crate::mesh::settings::{
+use crate::net::network::Network;
+use crate::subsystem::*;
+use rayos_base::options::{offer, read};
+use rayos_base::report::Report;
+use rayos_proxy::backend::Duty;
+use rayos_proxy::gateway::registry::endpoint;
+use rayos_proxy::settings::{
     BACKEND_OPTIONS, BALANCER_OPTIONS, SHARED_OPTIONS, Settings, invalid_address, invalid_name,
     name,
 };
-use crate::net::network::Network;
-use crate::net::packet::Endpoint;
-use crate::subsystem::*;
+use rayos_socket::packet::Endpoint;
 
 const NAME: Argument = required("NAME", Word::Text);
 const BACKEND: Argument = required("ADDRESS:PORT", Word::Text);

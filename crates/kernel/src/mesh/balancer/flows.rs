@@ -4,13 +4,13 @@
 //! Invariant: a client gets datagrams only from the back end that it was given to.
 
 use super::{Balancer, UDP_FLOWS_MAX};
-use crate::base::metric::Usage;
-use crate::base::time::{Duration, Instant};
-use crate::mesh::algorithm::digest_of_address;
-use crate::mesh::backend::Number;
-use crate::net::datagram_sockets::{Datagrams, SocketId};
-use crate::net::packet::Endpoint;
 use alloc::vec::Vec;
+use rayos_base::metric::Usage;
+use rayos_base::time::{Duration, Instant};
+use rayos_proxy::algorithm::digest_of_address;
+use rayos_proxy::backend::Number;
+use rayos_socket::datagram::{Datagrams, SocketId};
+use rayos_socket::packet::Endpoint;
 
 /// A server has failed if it does not answer a new client by then.
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);

@@ -13,19 +13,21 @@ pub use turn::ENTRY;
 
 use self::flows::Flows;
 use self::session::Session;
-use super::backend::{Backend, Duty};
-use super::group::Group;
-use super::sessions::Sessions;
-use super::settings::{Name, Settings};
-use crate::base::time::Instant;
 use crate::net::network::Network;
-use crate::net::packet::Endpoint;
-use crate::net::stream::{ServicePorts, Streams};
-use crate::net::tcp::Audience;
 use crate::net::tls::TlsPort;
 use crate::net::udp::UdpSocket;
-use crate::subsystem::{Around, Failure};
+use crate::subsystem::Around;
 use alloc::vec::Vec;
+use rayos_base::failure::Failure;
+use rayos_base::time::Instant;
+use rayos_proxy::backend::{Backend, Duty};
+use rayos_proxy::group::Group;
+use rayos_proxy::sessions::Sessions;
+use rayos_proxy::settings::{Name, Settings};
+use rayos_socket::packet::Endpoint;
+use rayos_socket::stream::Audience;
+use rayos_socket::stream::Streams;
+use rayos_tcp::ServicePorts;
 
 limits! {
     /// Load balancers of a node.

@@ -1,15 +1,15 @@
 //! A client of a load balancer, joined to a back end that takes it.
 
 use super::Balancer;
-use crate::base::time::{Duration, Instant};
-use crate::mesh::algorithm::digest_of_address;
-use crate::mesh::backend::Number;
-use crate::mesh::pipe::{Fate, Pipe};
-use crate::mesh::proxy_protocol::{self, Header};
-use crate::mesh::sessions::{self, Next};
-use crate::net::packet::Endpoint;
-use crate::net::stream::{ConnectError, StreamId, StreamState, Streams};
 use alloc::vec::Vec;
+use rayos_base::time::{Duration, Instant};
+use rayos_proxy::algorithm::digest_of_address;
+use rayos_proxy::backend::Number;
+use rayos_proxy::pipe::{Fate, Pipe};
+use rayos_proxy::proxy_protocol::{self, Header};
+use rayos_proxy::sessions::{self, Next};
+use rayos_socket::packet::Endpoint;
+use rayos_socket::stream::{ConnectError, StreamId, StreamState, Streams};
 
 /// A SYN that was lost is sent once more by then.
 const CONNECT_WITHIN: Duration = Duration::from_secs(2);

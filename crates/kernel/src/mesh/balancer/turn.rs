@@ -1,21 +1,21 @@
 //! The load balancers' turn in a tick, and their entry in the roster.
 
 use super::{BALANCERS_MAX, Balancers};
-use crate::base::fixed::Text;
-use crate::base::measurement::{Value, Visit, hand_out};
-use crate::base::metric::Usage;
-use crate::base::time::Instant;
-use crate::mesh::backend::State;
-use crate::mesh::group::Group;
 use crate::mesh::overview::Groups;
-use crate::mesh::{self, BACKENDS_MAX};
 use crate::net::network::Network;
 use crate::subsystem::{Around, Entry, Subsystem};
 use alloc::boxed::Box;
+use rayos_base::fixed::Text;
+use rayos_base::measurement::{Value, Visit, hand_out};
+use rayos_base::metric::Usage;
+use rayos_base::time::Instant;
+use rayos_proxy::BACKENDS_MAX;
+use rayos_proxy::backend::State;
+use rayos_proxy::group::Group;
 
 pub const ENTRY: Entry = Entry {
     commands: &[super::commands::ROWS],
-    limits: &[mesh::OWN, super::OWN],
+    limits: &[rayos_proxy::OWN, super::OWN],
     ..Entry::of(|_| Box::new(Balancers::new()))
 };
 
@@ -25,9 +25,9 @@ impl Balancers {
         let now = around.now();
         for balancer in &mut self.all {
             let name = &balancer.name;
-            balancer
-                .group
-                .take_news(&mut |backend| backend.tell(now, ("lb", name), around));
+            balancer.group.take_news(&mut |backend| {
+                backend.tell(now, name, &mut |level, text| around.note(level, "lb", text))
+            });
         }
     }
 }

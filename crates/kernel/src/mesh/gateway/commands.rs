@@ -1,21 +1,22 @@
 //! `mesh`: services, their instances, and the routes to them.
 
-use super::explain::explain;
-use super::instance::{INSTANCE_OPTIONS, Instance};
-use super::registry::{ROUTE_OPTIONS, endpoint};
-use super::routes::Route;
-use super::service::Diversion;
-use super::{Gateway, INSTANCES_MAX, MESH_PORT, ROUTES_MAX, SERVICES_MAX};
-use crate::base::report::Report;
-use crate::base::time::Duration;
-use crate::cluster::database::{self, Condition, Update};
-use crate::mesh::BACKENDS_MAX;
-use crate::mesh::options::{offer, read};
+use super::Mesh;
+use crate::cluster::kv::{self, Condition, Update};
 use crate::mesh::overview;
-use crate::mesh::settings::{self, SERVICE_OPTIONS, SHARED_OPTIONS, Settings};
-use crate::net::http::Url;
 use crate::subsystem::*;
 use alloc::string::{String, ToString};
+use rayos_base::options::{offer, read};
+use rayos_base::report::Report;
+use rayos_base::time::Duration;
+use rayos_http::Url;
+use rayos_proxy::BACKENDS_MAX;
+use rayos_proxy::gateway::explain::explain;
+use rayos_proxy::gateway::instance::{INSTANCE_OPTIONS, Instance};
+use rayos_proxy::gateway::registry::{ROUTE_OPTIONS, endpoint};
+use rayos_proxy::gateway::routes::Route;
+use rayos_proxy::gateway::service::Diversion;
+use rayos_proxy::gateway::{INSTANCES_MAX, MESH_PORT, ROUTES_MAX, SERVICES_MAX};
+use rayos_proxy::settings::{self, SERVICE_OPTIONS, SHARED_OPTIONS, Settings};
 
 /// Longer than the store waits for a leader.
 const PATIENCE: Duration = Duration::from_secs(16);
@@ -41,9 +42,9 @@ pub const ROWS: Rows = &[command(
         "status" [] "list services", LOOK, look(status);
         "services" [] "list services with their canaries and mirrors", LOOK, look(services);
         "instances" [] "list the instances of all services", LOOK, look(instances);
-        "health" [] "show the results of health checks", LOOK, look(overview::health::<Gateway>);
-        "breakers" [] "show the circuit breakers", LOOK, look(overview::breakers::<Gateway>);
-        "metrics" [] "show requests, latency and errors per instance", LOOK, look(overview::metrics::<Gateway>);
+        "health" [] "show the results of health checks", LOOK, look(overview::health::<Mesh>);
+        "breakers" [] "show the circuit breakers", LOOK, look(overview::breakers::<Mesh>);
+        "metrics" [] "show requests, latency and errors per instance", LOOK, look(overview::metrics::<Mesh>);
         "show" [SERVICE] "show the instances of a service", LOOK, look(show);
         "routes" [] "list routes, the most exact one first", LOOK, look(routes);
         "http2" [] "show HTTP/2 connections, requests and refused attacks", LOOK, look(http2);
@@ -76,7 +77,7 @@ fn status(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Fail
     let now = around.now();
     let columns = columns![service algorithm instances healthy requests retries errors limited];
     let mut table = report.table("services", columns);
-    for service in &around.get::<Gateway>().registry.services {
+    for service in &around.get::<Mesh>().gateway.registry.services {
         let (group, counters) = (&service.group, &service.counters);
         table.row(cells! {
             service.name.as_str(),
@@ -97,7 +98,7 @@ fn services(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Fa
         "services",
         columns![service canary mirror copies_answered copies_dropped],
     );
-    for service in &around.get::<Gateway>().registry.services {
+    for service in &around.get::<Mesh>().gateway.registry.services {
         let [canary, mirror] = [&service.canary, &service.mirror].map(|it| match it {
             Some(Diversion { to, percent }) => alloc::format!("{percent} % to {to}"),
             None => "none".into(),
@@ -118,7 +119,7 @@ fn instances(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), F
         "instances",
         columns![service instance state weight region open],
     );
-    for service in &around.get::<Gateway>().registry.services {
+    for service in &around.get::<Mesh>().gateway.registry.services {
         for it in service.group.backends() {
             table.row(cells! {
                 service.name.as_str(),
@@ -135,7 +136,7 @@ fn instances(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), F
 
 fn show(call: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
     let name = call.text(0).unwrap_or_default();
-    let service = around.get::<Gateway>().registry.named(name);
+    let service = around.get::<Mesh>().gateway.registry.named(name);
     let service = service.ok_or("there is no such service; see mesh status")?;
     service.group.report("instances", around.now(), report);
     Ok(())
@@ -143,7 +144,7 @@ fn show(call: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Fai
 
 fn routes(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
     let mut table = report.table("routes", columns![route host path headers to]);
-    for route in &around.get::<Gateway>().registry.routes {
+    for route in &around.get::<Mesh>().gateway.registry.routes {
         let join = |pairs: &mut dyn Iterator<Item = String>| {
             let pairs: alloc::vec::Vec<_> = pairs.collect();
             pairs.join(" ")
@@ -160,7 +161,7 @@ fn routes(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Fail
 }
 
 fn http2(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
-    let http2 = &around.get::<Gateway>().http2;
+    let http2 = &around.get::<Mesh>().gateway.http2;
     report
         .fields("http2")
         .count("connections", http2.connections() as u64)
@@ -172,7 +173,13 @@ fn explain_url(call: &Call<'_>, around: &Around, report: &mut Report) -> Result<
     let word = call.text(0).unwrap_or_default();
     let url = Url::parse(word).map_err(|why| Failure::malformed(format_args!("{why}")))?;
     let headers = call.arguments.get(1..).unwrap_or_default();
-    explain(around.get::<Gateway>(), around.now(), &url, headers, report)
+    explain(
+        &around.get::<Mesh>().gateway,
+        around.now(),
+        &url,
+        headers,
+        report,
+    )
 }
 
 fn register(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
@@ -182,7 +189,7 @@ fn register(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then
         &[INSTANCE_OPTIONS],
         &mut Instance::default(),
     )?;
-    let registry = &around.get::<Gateway>().registry;
+    let registry = &around.get::<Mesh>().gateway.registry;
     let instances = registry.services.iter().map(|it| it.group.backends().len());
     let own = registry.named(call.text(0).unwrap_or_default());
     if instances.sum::<usize>() >= INSTANCES_MAX
@@ -223,7 +230,7 @@ fn route(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, F
             "missing --to SERVICE=SHARE"
         )));
     }
-    let routes = &around.get::<Gateway>().registry.routes;
+    let routes = &around.get::<Mesh>().gateway.registry.routes;
     if routes.len() >= ROUTES_MAX && !routes.iter().any(|it| *it.name == *name) {
         return Err("too many routes; remove one with mesh unroute".into());
     }
@@ -262,7 +269,7 @@ fn divert(call: &Call<'_>, around: &Around, kind: &str, verb: &str) -> Result<Th
             alloc::format!("removed the {kind} of {name}"),
         ));
     };
-    let registry = &around.get::<Gateway>().registry;
+    let registry = &around.get::<Mesh>().gateway.registry;
     if let Some(unknown) = [&name, target]
         .into_iter()
         .find(|it| registry.named(it).is_none())
@@ -309,7 +316,7 @@ fn write(field: &str, value: Option<&str>, done: String) -> Then {
         None => update.require(field, Condition::Present).delete(field),
     };
     Then::wait(PATIENCE, async move |mut cx| {
-        if !database::update(&mut cx, update).await? {
+        if !kv::update(&mut cx, update).await? {
             return Err("not found; see mesh services, mesh instances and mesh routes".into());
         }
         cx.say(format_args!("{done}"));

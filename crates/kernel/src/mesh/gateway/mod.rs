@@ -1,136 +1,199 @@
-//! The service mesh: HTTP requests go to instances of the service they mean.
-//!
-//! Every node takes requests at `MESH_PORT`, and knows the same services, which the store holds.
-//! Limits: `SERVICES_MAX`, `INSTANCES_MAX`, `ROUTES_MAX`, and TCP's connections.
+//! The mesh's turn in a tick, and its entry in the roster.
 
-mod answering;
-mod asked;
-mod body;
-mod budget;
 mod commands;
-mod explain;
-mod heads;
-mod idle;
-mod instance;
-pub mod message;
-mod mirror;
 mod names;
-pub mod registry;
-pub mod routes;
-mod service;
-mod session;
-#[cfg(test)]
-mod tests;
-mod turn;
-pub mod workload;
 
-pub use turn::ENTRY;
+use crate::cluster::kv::Database;
+use crate::mesh::overview::Groups;
+use crate::net::directory::Listings;
+use crate::net::network::Network;
+use crate::net::tls::TlsPort;
+use crate::subsystem::{Around, Entry, Subsystem};
+use alloc::boxed::Box;
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+use names::NameServer;
+use rayos_base::fixed::Text;
+use rayos_base::log::Level;
+use rayos_base::measurement::Visit;
+use rayos_base::metric::Usage;
+use rayos_base::time::{Duration, Instant};
+use rayos_http::http2::HTTP2_STREAMS_MAX;
+use rayos_proxy::gateway::{Gateway, MESH_PORT, MESH_TLS_PORT};
+use rayos_proxy::group::Group;
+use rayos_socket::stream::Alpn;
+use rayos_socket::stream::Audience;
+use rayos_tcp::ServicePorts;
 
-use self::heads::Heads;
-use self::idle::Idle;
-use self::mirror::Mirrors;
-use self::names::NameServer;
-use self::registry::Registry;
-use self::session::{Around, Session};
-use super::sessions::Sessions;
-use crate::base::time::Instant;
-use crate::net::http2::Http2;
-use crate::net::stream::{ServicePorts, Streams};
-use crate::net::tcp::Audience;
+pub const ENTRY: Entry = Entry {
+    commands: &[commands::ROWS],
+    limits: &[rayos_proxy::gateway::OWN, rayos_http::http2::OWN],
+    ..Entry::of(|around| Box::new(Mesh::new(around.memory().heap_bytes as usize)))
+};
 
+/// Connections that say nothing are kept for so long.
+const IDLE_TIME: Duration = Duration::from_secs(60);
 /// The table of the system keyspace that holds services, instances and routes.
 const TABLE: &str = "mesh";
-
-limits! {
-    /// Services of the mesh.
-    SERVICES_MAX = 256;
-    /// Instances of all services.
-    INSTANCES_MAX = 512;
-    /// Routes of the mesh.
-    ROUTES_MAX = 256;
-    /// Connections to instances that wait for another request.
-    IDLE_CONNECTIONS_MAX = 256;
-    /// Copies of requests on their way to mirrors.
-    MIRRORS_MAX = 32;
-    /// Bytes of a request that is mirrored.
-    MIRROR_BYTES_MAX = 32 * 1024;
-    /// Bytes of headers of all requests in the mesh beyond 2 KiB each; at most 1/32 of the heap.
-    LONG_HEADS_BYTES_MAX = 8 << 20;
-}
-
-/// Where every node takes requests for services.
-pub const MESH_PORT: u16 = 8000;
-/// The same with TLS.
-const MESH_TLS_PORT: u16 = 8443;
 /// The list of events that TCP keeps for the mesh.
 const AUDIENCE: Audience = 2;
-/// New requests in a tick, so that the old ones are served as well.
-const ACCEPTS_A_STEP: usize = 256;
 
-pub struct Gateway {
-    pub registry: Registry,
-    heads: Heads,
-    mirrors: Mirrors,
+/// Connects the gateway to this node's ports and to the services in the store.
+pub struct Mesh {
+    pub gateway: Gateway,
     names: NameServer,
-    sessions: Sessions<Session>,
-    pub(crate) idle: Idle,
-    http2: Http2,
     ports: ServicePorts,
     is_open: bool,
     /// The last changes of the store and of the directory that it knows of.
     version: (u64, u64),
 }
 
-impl Gateway {
-    pub fn new(heap_bytes: usize) -> Self {
+impl Mesh {
+    fn new(heap_bytes: usize) -> Self {
         Self {
-            registry: Registry::new(1),
-            heads: Heads::new(heap_bytes),
-            mirrors: Mirrors::default(),
+            gateway: Gateway::new(heap_bytes),
             names: NameServer::default(),
-            sessions: Sessions::default(),
-            idle: Idle::default(),
-            http2: Http2::new(heap_bytes),
             ports: ServicePorts::heard_by(AUDIENCE),
             is_open: false,
             version: (0, 0),
         }
     }
 
-    fn step(&mut self, now: Instant, streams: &mut dyn Streams) {
-        let streams = &mut self.http2.over(now, streams);
-        for service in &mut self.registry.services {
-            service.group.check(now, streams);
-        }
-        self.registry.forget_left();
-        for _ in 0..ACCEPTS_A_STEP {
-            let Some(client) = streams.accept(MESH_PORT) else {
-                break;
-            };
-            let peer = streams.remote(client).map(|peer| peer.address);
-            self.sessions.enter(client, Session::new(now, client, peer));
-        }
-        let around = &mut Around {
-            now,
-            registry: &mut self.registry,
-            idle: &mut self.idle,
-        };
-        self.sessions.step(now, streams, &mut |session, streams| {
-            self.heads.step(session, around, streams)
-        });
-        self.mirrors.step(around, streams);
-        self.idle.sweep(now, streams);
+    fn is_unused(&self) -> bool {
+        !self.is_open && !self.gateway.has_connections()
     }
 
-    fn next_deadline(&self) -> Option<Instant> {
-        let services = self.registry.services.iter();
-        let checks = services.filter_map(|it| it.group.next_deadline());
-        let others = [
-            self.sessions.next_deadline(),
-            self.idle.next_deadline(),
-            self.mirrors.next_deadline(),
-            self.http2.next_deadline(),
-        ];
-        checks.chain(others.into_iter().flatten()).min()
+    /// Learns what has changed in the store. While that cannot be read, all stays as it was.
+    fn learn(&mut self, around: &Around) {
+        let Some((version, hash)) = around.get::<Database>().table(TABLE) else {
+            return;
+        };
+        let directory = &around.get::<Network>().directory;
+        let version = (version, directory.version());
+        if version == self.version {
+            return;
+        }
+        self.version = version;
+        let fields = hash.into_iter().flat_map(|hash| hash.iter());
+        let texts = fields.filter_map(|(name, value)| {
+            let name = core::str::from_utf8(name).ok()?;
+            Some((name, core::str::from_utf8(value).ok()?))
+        });
+        self.gateway.registry.region = around.boot().config.cluster.region.clone();
+        let listed = fields_of(directory.listings());
+        let listed = listed
+            .iter()
+            .map(|(name, value)| (name.as_str(), value.as_str()));
+        self.gateway.registry.learn(texts.chain(listed));
+    }
+
+    /// Takes requests as soon as there is a service for them.
+    fn maybe_open(&mut self, around: &mut Around) {
+        let is_wanted = !self.gateway.registry.services.is_empty();
+        if is_wanted == self.is_open {
+            return;
+        }
+        self.is_open = is_wanted;
+        match is_wanted {
+            true => self.names.open(around),
+            false => self.names.close(around),
+        }
+        let network = around.get_mut::<Network>();
+        if !is_wanted {
+            return network.close_service(&mut self.ports, MESH_PORT);
+        }
+        let plain = network.open_service(&mut self.ports, MESH_PORT, IDLE_TIME);
+        let opened = plain.map_err(|why| (MESH_PORT, why)).and_then(|()| {
+            let tls = network.open_tls(MESH_TLS_PORT, TlsPort::Beside(MESH_PORT, Alpn::Http));
+            let tls =
+                tls.and_then(|()| network.open_http3(MESH_TLS_PORT, MESH_PORT, HTTP2_STREAMS_MAX));
+            tls.map_err(|why| (MESH_TLS_PORT, why))
+        });
+        if let Err((port, why)) = opened {
+            around.note(Level::Error, "mesh", format_args!("port {port}: {why}"));
+        }
+    }
+}
+
+/// Servers that have registered themselves, as the store would have them.
+fn fields_of(listings: &Listings) -> Vec<(String, String)> {
+    let mut fields = Vec::new();
+    for (name, servers) in listings {
+        fields.push((format!("service {name}"), String::new()));
+        for (address, region) in servers {
+            let options = region.as_ref().map(|region| format!("--region {region}"));
+            fields.push((
+                format!("instance {name} {address}"),
+                options.unwrap_or_default(),
+            ));
+        }
+    }
+    fields
+}
+
+impl Groups for Mesh {
+    fn groups(&self) -> impl Iterator<Item = (&str, &Group)> {
+        self.gateway
+            .registry
+            .services
+            .iter()
+            .map(|it| (it.name.as_str(), &it.group))
+    }
+}
+
+impl Subsystem for Mesh {
+    fn step(&mut self, around: &mut Around) {
+        self.learn(around);
+        self.maybe_open(around);
+        if self.is_unused() {
+            return;
+        }
+        let now = around.now();
+        self.gateway.http2.set_spare_bytes(around.spare_bytes());
+        around.with(|network: &mut Network, around| {
+            self.names.step(&self.gateway.registry, network, around);
+            let outside = (&mut around.machine as _, &mut *around.handlers);
+            let ports = self.ports.clone();
+            network.with_sockets(now, outside, &ports, |streams, _| {
+                self.gateway.step(now, streams);
+            });
+        });
+        self.gateway.tell(around.now(), &mut |level, text| {
+            around.note(level, "mesh", text)
+        });
+    }
+
+    fn next_deadline(&self, _: &Around) -> Option<Instant> {
+        self.gateway.next_deadline()
+    }
+
+    fn is_at_rest(&self, _: &Around) -> bool {
+        self.is_unused()
+    }
+
+    fn visit_usages(&self, _: &Around, visit: &mut dyn FnMut(&Usage)) {
+        self.gateway.visit_usages(visit);
+    }
+
+    fn visit_measurements(&self, _: &Around, visit: &mut Visit<'_>) {
+        if self.is_open {
+            self.names.counters.visit(&[], visit);
+        }
+        self.gateway.http2.counters().visit(&[], visit);
+        for service in &self.gateway.registry.services {
+            let name = service.name.as_str();
+            service.counters.visit(&[("service", name)], visit);
+            let addresses: Vec<_> = service
+                .group
+                .backends()
+                .iter()
+                .map(|it| Text::<64>::format(format_args!("{}", it.address)))
+                .collect();
+            for (backend, address) in service.group.backends().iter().zip(&addresses) {
+                let labels = [("service", name), ("backend", address.as_str())];
+                backend.counters.visit(&labels, visit);
+            }
+        }
     }
 }

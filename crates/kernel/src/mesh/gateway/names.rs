@@ -3,15 +3,15 @@
 //! Every node is an entrance to all services, and the client has just reached this one. Other names are refused: the
 //! node is no resolver for others.
 
-use super::registry::Registry;
-use super::routes::DOMAIN;
-use crate::base::log::Level;
-use crate::net::dns::{Question, Verdict};
 use crate::net::network::Network;
 use crate::net::udp::UdpSocket;
 use crate::subsystem::Around;
 use alloc::vec::Vec;
 use core::net::IpAddr;
+use rayos_base::log::Level;
+use rayos_dns::{Question, Verdict};
+use rayos_proxy::gateway::registry::Registry;
+use rayos_proxy::gateway::routes::DOMAIN;
 
 const DNS_PORT: u16 = 53;
 /// Clients soon turn to another node when this one is gone.
@@ -94,7 +94,7 @@ impl NameServer {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::prng::Prng;
+    use rayos_base::prng::Prng;
 
     const QUERY: &[u8] = b"id\x01\0\0\x01\0\0\0\0\0\0\x03wEb\x04mesh\0\0\x01\0\x01";
 

@@ -1,12 +1,12 @@
 //! `dhcp`: leases, the state of each client, and its errors.
 
-use crate::base::report::Report;
-use crate::base::report::{Fields, Value};
-use crate::base::time::{Duration, Instant};
-use crate::net::dhcp::{ClientView, Command, Lease, MessageType};
 use crate::net::network::Network;
 use crate::subsystem::*;
 use core::fmt::{self, Display};
+use rayos_base::report::Report;
+use rayos_base::report::{Fields, Value};
+use rayos_base::time::{Duration, Instant};
+use rayos_dhcp::{ClientView, Command, Lease, MessageType};
 
 const INTERFACE: [Argument; 1] = [optional("INTERFACE", Word::Text)];
 

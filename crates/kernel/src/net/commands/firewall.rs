@@ -1,13 +1,13 @@
 //! `firewall`: the rules for packets, and the flows that are followed.
 
-use crate::base::closest::closest;
-use crate::base::report::Report;
-use crate::base::report::Value;
-use crate::limits::FIREWALL_RULES_MAX;
-use crate::net::firewall::words::{Form, Remote, offer_next, parse_packet, parse_rule};
-use crate::net::firewall::{Change, Firewall, Flow, Reason, Stage, WordError, protocol_name};
 use crate::net::network::Network;
 use crate::subsystem::*;
+use rayos_base::closest::closest;
+use rayos_base::limits::FIREWALL_RULES_MAX;
+use rayos_base::report::Report;
+use rayos_base::report::Value;
+use rayos_firewall::words::{Form, Remote, offer_next, parse_packet, parse_rule};
+use rayos_firewall::{Change, Firewall, Flow, Reason, Stage, WordError, protocol_name};
 
 const PACKET: Word = Word::Phrase(|words, offer| offer_next(Form::Packet, words, offer));
 const RULE: Word = Word::Phrase(|words, offer| offer_next(Form::Rule, words, offer));
@@ -251,7 +251,7 @@ fn explain(error: WordError, form: Form, words: &[&str]) -> Failure {
     let wrong = error.unknown_word();
     let meant = wrong.and_then(|wrong| {
         let place = words.iter().position(|word| *word == wrong)?;
-        let mut known = crate::base::fixed::Vec::<&'static str, 16>::new();
+        let mut known = rayos_base::fixed::Vec::<&'static str, 16>::new();
         offer_next(form, &words[..place], &mut |word| {
             // There are fewer words than places.
             let _ = known.push(word);

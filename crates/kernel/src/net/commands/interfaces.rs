@@ -1,13 +1,13 @@
 //! `net`: interfaces, routes, neighbours, ping.
 
-use crate::base::report::Report;
-use crate::base::report::Value;
 use crate::net::counters::DropReason;
 use crate::net::interface::Interface;
 use crate::net::network::Network;
 use crate::net::view::NetworkView;
 use crate::subsystem::*;
 use core::fmt;
+use rayos_base::report::Report;
+use rayos_base::report::Value;
 
 pub const ROWS: Rows = &[command(
     Group::Network,

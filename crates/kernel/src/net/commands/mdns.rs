@@ -1,9 +1,9 @@
 //! `net mdns`: the node's name on its links.
 
-use crate::base::report::Report;
 use crate::net::mdns::State;
 use crate::net::network::Network;
 use crate::subsystem::*;
+use rayos_base::report::Report;
 
 pub const ROWS: Rows = &[more(
     "net",

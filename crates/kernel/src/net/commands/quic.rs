@@ -1,11 +1,11 @@
 //! `net quic`: ports, connections and counters of QUIC and HTTP/3.
 
-use crate::base::report::Report;
 use crate::net::network::Network;
 use crate::subsystem::*;
 use alloc::format;
 use alloc::string::ToString;
 use alloc::vec::Vec;
+use rayos_base::report::Report;
 
 pub const ROWS: Rows = &[more(
     "net",

@@ -1,10 +1,10 @@
 //! `net services` and `net serve`: the services for tests and benchmarks.
 
-use crate::base::report::Report;
-use crate::base::report::Value;
-use crate::base::service::{Service, ServiceSet};
+use crate::config::service::{Service, ServiceSet};
 use crate::net::network::Network;
 use crate::subsystem::*;
+use rayos_base::report::Report;
+use rayos_base::report::Value;
 
 pub const ROWS: Rows = &[more(
     "net",

@@ -1,13 +1,13 @@
 //! `net sockets` and `net close`: open ports and connections.
 
-use crate::base::report::Report;
-use crate::base::report::Value;
 use crate::net::network::Network;
-use crate::net::tcp::{ConnectionFilter, ConnectionView, StateName, Tcp};
 use crate::subsystem::*;
 use alloc::vec::Vec;
 use core::fmt;
 use core::net::IpAddr;
+use rayos_base::report::Report;
+use rayos_base::report::Value;
+use rayos_tcp::{ConnectionFilter, ConnectionView, StateName, Tcp};
 
 pub const ROWS: Rows = &[more(
     "net",

@@ -7,8 +7,8 @@ use super::PORT_ADDRESSES_MAX;
 use super::headers::Mac;
 use super::port::Attachment;
 use super::switch::{UPLINKS, uplink_of};
-use crate::base::time::Instant;
 use alloc::collections::BTreeMap;
+use rayos_base::time::Instant;
 
 #[derive(Default)]
 pub struct AddressTable {

@@ -9,9 +9,6 @@ use super::queues::Dequeued;
 use super::rewrite::{set_hardware, write_datagram_head};
 use super::switch::{NetworkState, Switch};
 use super::{Fabric, port::SwitchPort};
-use crate::base::network_port::{Frame, NetworkPort, Offload, PortCounters, PortFacts};
-use crate::base::report::Report;
-use crate::base::time::{Clock, Duration};
 use crate::net::network::Network;
 use crate::net::ports::Ports;
 use crate::subsystem::Around;
@@ -19,6 +16,9 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 use core::hint::black_box;
 use core::net::{Ipv4Addr, SocketAddrV4};
+use rayos_base::network_port::{Frame, NetworkPort, Offload, PortCounters, PortFacts};
+use rayos_base::report::Report;
+use rayos_base::time::{Clock, Duration};
 
 const ROUNDS: usize = 33;
 const FRAME_BYTES: usize = 1514;
@@ -139,7 +139,7 @@ fn time_steps(
     let queue = time(clock, || {
         for frame in frames.drain(..) {
             let pushed = queues.push(store, Packet::new(0, frame));
-            crate::invariant!(pushed.is_ok(), "an empty store has no room for a batch");
+            invariant!(pushed.is_ok(), "an empty store has no room for a batch");
         }
         while let Some(Dequeued::Send(packet)) = queues.pop(now, store) {
             frames.push(packet.frame);

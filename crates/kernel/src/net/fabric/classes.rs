@@ -1,6 +1,6 @@
 //! Classes of traffic, their queues, and the pace of a limited rate.
 
-use crate::base::time::{Duration, Instant};
+use rayos_base::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 
 /// Queues of a port; higher ones go first. The classes have 1 to 6.

@@ -1,6 +1,6 @@
 //! CoDel: drops from a queue whose delay stays high (RFC 8289).
 
-use crate::base::time::{Duration, Instant};
+use rayos_base::time::{Duration, Instant};
 
 const TARGET: Duration = Duration::from_millis(5);
 const INTERVAL: Duration = Duration::from_millis(100);

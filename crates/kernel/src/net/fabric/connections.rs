@@ -5,12 +5,12 @@
 
 use super::headers::{FIN, RST, SYN};
 use super::loss::Loss;
-use crate::base::prng::Prng;
-use crate::base::time::{Duration, Instant};
-use crate::net::packet::CLIENT_PORT_FIRST;
-use crate::net::packet::protocol::TCP;
 use alloc::collections::BTreeMap;
 use core::net::SocketAddrV4;
+use rayos_base::prng::Prng;
+use rayos_base::time::{Duration, Instant};
+use rayos_socket::packet::CLIENT_PORT_FIRST;
+use rayos_socket::packet::protocol::TCP;
 
 /// Translated ports lie between this one and those of the node's own connections.
 const NAT_PORT_FIRST: u16 = 16_384;

@@ -5,14 +5,14 @@
 use super::names::DOMAIN;
 use super::setup::{NO_NETWORK, refuse_if};
 use super::switch::{Gateway, NetworkState, Switch};
-use crate::base::tenant::Tenant;
-use crate::base::time::{Duration, Instant};
 use crate::net::network::Network;
-use crate::net::packet::Endpoint;
-use crate::net::packet::protocol::TCP;
-use crate::net::stream::ServicePorts;
 use alloc::vec::Vec;
 use core::net::{IpAddr, Ipv4Addr};
+use rayos_base::tenant::Tenant;
+use rayos_base::time::{Duration, Instant};
+use rayos_socket::packet::Endpoint;
+use rayos_socket::packet::protocol::TCP;
+use rayos_tcp::ServicePorts;
 
 /// An address outlasts its container, so that its last bytes are still sent.
 const LINGER: Duration = Duration::from_secs(10);

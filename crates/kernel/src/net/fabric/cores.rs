@@ -11,16 +11,16 @@ use super::path::Path;
 use super::port::Attachment;
 use super::shortcut::{Entry, Exit, Miss, Shortcut, Wiring};
 use super::{CARDS, Fabric};
-use crate::base::job::Polled;
-use crate::base::network_port::QueuePair;
-use crate::base::sync::IrqLock;
-use crate::base::time::Clock;
 use crate::subsystem::Machine;
 use alloc::boxed::Box;
 use alloc::sync::{Arc, Weak};
 use alloc::vec::Vec;
 use core::mem::take;
 use core::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use rayos_base::job::Polled;
+use rayos_base::network_port::QueuePair;
+use rayos_base::sync::IrqLock;
+use rayos_base::time::Clock;
 
 struct Shared {
     shortcut: IrqLock<Shortcut>,

@@ -10,10 +10,10 @@ use super::port::{Attachment, NODE, PortKind};
 use super::router::NextHop;
 use super::spanning_tree::PortState;
 use super::{CARDS, leases, names};
-use crate::base::tenant::Tenant;
-use crate::net::firewall::Tuple;
-use crate::net::packet::Direction;
 use core::net::SocketAddrV4;
+use rayos_base::tenant::Tenant;
+use rayos_firewall::Tuple;
+use rayos_socket::packet::Direction;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Way {

@@ -14,11 +14,11 @@ use super::port::{Attachment, PortKind};
 use super::queues::Dequeued;
 use super::tunnel::ALL_PEERS;
 use super::{CARDS, PACKET_BUFFERS_MAX, POOL, rewrite};
-use crate::base::network_port::Offload;
-use crate::base::time::{Duration, Instant};
 use crate::net::ip::IPV6_HEADER_BYTES;
-use crate::net::packet::protocol::TCP;
 use crate::net::{segments, transport};
+use rayos_base::network_port::Offload;
+use rayos_base::time::{Duration, Instant};
+use rayos_socket::packet::protocol::TCP;
 
 /// Frames that a device has at a time; the rest waits where a scheduler can choose.
 const IN_FLIGHT_MAX: usize = 128;

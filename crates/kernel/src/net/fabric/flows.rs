@@ -7,9 +7,9 @@
 use super::CACHED_FLOWS_MAX;
 use super::decide::FlowVerdict;
 use super::headers::FrameKey;
-use crate::base::time::{Duration, Instant};
-use crate::net::firewall::Hash;
 use alloc::vec::Vec;
+use rayos_base::time::{Duration, Instant};
+use rayos_firewall::Hash;
 
 const VERDICT_LASTS: Duration = Duration::from_secs(1);
 const IDLE_AFTER: Duration = Duration::from_millis(250);

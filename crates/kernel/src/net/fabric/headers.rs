@@ -3,12 +3,12 @@
 use super::connections::Ends;
 use super::loss::Loss;
 use super::port::Attachment;
-use crate::base::network_port::Frame;
-use crate::net::firewall::Hash;
 use crate::net::ip::IpHeader;
-use crate::net::packet::protocol::{ICMP, TCP, UDP};
 use core::fmt;
 use core::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddrV4};
+use rayos_base::network_port::Frame;
+use rayos_firewall::Hash;
+use rayos_socket::packet::protocol::{ICMP, TCP, UDP};
 
 pub const IPV4: u16 = 0x0800;
 pub const IPV6: u16 = 0x86dd;

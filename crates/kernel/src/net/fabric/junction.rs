@@ -2,11 +2,11 @@
 
 use super::packet::Packet;
 use super::{CARDS, PACKET_BUFFERS_MAX};
-use crate::base::buffer::Buffer;
-use crate::base::network_port::{FRAME_START, Frame, Offload};
-use crate::memory::{allocate_buffer, release_buffer};
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
+use rayos_base::buffer::Buffer;
+use rayos_base::network_port::{FRAME_START, Frame, Offload};
+use rayos_platform::memory::{allocate_buffer, release_buffer};
 
 /// For jumbo frames and rows of segments.
 const LARGE_BUFFERS: usize = 32;

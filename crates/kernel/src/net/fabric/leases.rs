@@ -7,13 +7,13 @@ use super::SWITCH_PORTS_MAX;
 use super::headers::{Mac, array_at};
 use super::loss::Loss;
 use super::names::{DOMAIN, is_label};
-use crate::base::digest::sha256;
-use crate::base::time::{Duration, Instant};
 use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::net::Ipv4Addr;
 use core::ops::Range;
+use rayos_base::digest::sha256;
+use rayos_base::time::{Duration, Instant};
 use smoltcp::wire::DhcpPacket;
 
 pub const SERVER_PORT: u16 = 67;

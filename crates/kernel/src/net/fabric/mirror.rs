@@ -1,9 +1,9 @@
 //! The mirror port of a switch: its newest frames, for reading as pcap.
 
-use crate::base::time::Instant;
-use crate::base::wall_clock::WallClock;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
+use rayos_base::time::Instant;
+use rayos_base::wall_clock::WallClock;
 
 pub const MIRROR_BYTES: usize = 128 << 10;
 const FRAMES_MAX: usize = 1024;

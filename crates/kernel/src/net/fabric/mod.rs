@@ -43,10 +43,6 @@ pub use classes::LANES;
 pub use containers::NetworkSeat;
 pub use junction::Junction;
 
-use super::firewall::Hash;
-use crate::base::measurement::{Visit, count_each};
-use crate::base::network_port::Frame;
-use crate::base::time::{Clock, Instant};
 use alloc::vec::Vec;
 use connections::Connections;
 use core::net::Ipv4Addr;
@@ -54,6 +50,10 @@ use flows::FlowCache;
 use loss::Loss;
 use packet::{Packet, PacketStore};
 use port::{PortKind, SwitchPort};
+use rayos_base::measurement::{Visit, count_each};
+use rayos_base::network_port::Frame;
+use rayos_base::time::{Clock, Instant};
+use rayos_firewall::Hash;
 use router::PortForward;
 use switch::Switch;
 
@@ -79,7 +79,7 @@ limits! {
 }
 
 /// The first ports are the node's cards. For the stack, the gateway of network `n` is port `CARDS + n`.
-pub const CARDS: usize = crate::limits::NETWORK_PORTS_MAX;
+pub const CARDS: usize = rayos_base::limits::NETWORK_PORTS_MAX;
 /// The home of memory that belongs to no card.
 pub const POOL: usize = CARDS;
 

@@ -3,10 +3,10 @@
 use super::PACKET_BUFFERS_MAX;
 use super::classes::Class;
 use super::flows::FlowTag;
-use crate::base::network_port::{Checksums, Frame, Offload};
-use crate::base::time::Instant;
-use crate::net::carrier::Carrier;
 use alloc::vec::Vec;
+use rayos_base::network_port::{Checksums, Frame, Offload};
+use rayos_base::time::Instant;
+use rayos_socket::carrier::Carrier;
 
 pub struct Packet {
     pub frame: Frame,

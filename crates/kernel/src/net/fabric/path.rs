@@ -6,9 +6,9 @@ use super::loss::Loss;
 use super::packet::Packet;
 use super::port::{Attachment, NODE};
 use super::{CARDS, Fabric, PACKET_BUFFERS_MAX, POOL, rewrite};
-use crate::base::time::{Duration, Instant};
-use crate::limits::FRAMES_A_TICK_MAX;
 use crate::net::inlet::Inlet;
+use rayos_base::limits::FRAMES_A_TICK_MAX;
+use rayos_base::time::{Duration, Instant};
 
 /// Frames of one card between two notifications of the devices.
 pub const BATCH: usize = 64;

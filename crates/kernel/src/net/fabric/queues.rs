@@ -3,9 +3,9 @@
 use super::classes::{LANES, Pace, SWITCH_LANE};
 use super::codel::Codel;
 use super::packet::{Packet, PacketList, PacketStore};
-use crate::base::time::Instant;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
+use rayos_base::time::Instant;
 use serde::{Deserialize, Serialize};
 
 /// FQ-CoDel hashes flows into so many queues, which follow those of the classes.

@@ -5,11 +5,11 @@ use super::headers::{
     ECHO_REPLY, ECHO_REQUEST, ETHERNET_BYTES, Headers, IPV4, IPV6, Mac, TAG_BYTES, UDP_BYTES,
     VLAN_TAG, word_at,
 };
-use crate::base::network_port::{Frame, Offload};
-use crate::net::checksum::checksum;
 use crate::net::ip::{HOP_LIMIT, IPV4_HEADER_BYTES, NewHeader};
-use crate::net::packet::protocol::{ICMP, TCP, UDP};
 use core::net::SocketAddrV4;
+use rayos_base::network_port::{Frame, Offload};
+use rayos_socket::checksum::checksum;
+use rayos_socket::packet::protocol::{ICMP, TCP, UDP};
 
 /// Ethernet, IPv4 and UDP.
 pub const DATAGRAM_HEAD_BYTES: usize = ETHERNET_BYTES + IPV4_HEADER_BYTES + UDP_BYTES;

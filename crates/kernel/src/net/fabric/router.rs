@@ -10,17 +10,17 @@ use super::packet::Packet;
 use super::path::Path;
 use super::rewrite::{self, TTL};
 use super::spanning_tree::PortState;
-use crate::base::tenant::Tenant;
-use crate::net::address::is_valid_source;
-use crate::net::checksum::checksum;
-use crate::net::firewall::Tuple;
 use crate::net::ip::HOP_LIMIT;
 use crate::net::links::OUTSIDE;
 use crate::net::outlet::{Content, Hop, Leg};
-use crate::net::packet::Direction;
-use crate::net::packet::protocol::{ICMP, TCP, UDP};
 use crate::net::transport::quote;
 use core::net::{IpAddr, Ipv4Addr, SocketAddrV4};
+use rayos_base::tenant::Tenant;
+use rayos_firewall::Tuple;
+use rayos_socket::address::is_valid_source;
+use rayos_socket::checksum::checksum;
+use rayos_socket::packet::Direction;
+use rayos_socket::packet::protocol::{ICMP, TCP, UDP};
 use serde::{Deserialize, Serialize};
 
 /// Types of ICMP errors, and a code of the first.

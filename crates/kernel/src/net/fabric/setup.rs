@@ -11,15 +11,15 @@ use super::spanning_tree::SpanningTree;
 use super::switch::{Gateway, NetworkState, Switch};
 use super::tunnel::Tunnel;
 use super::{CARDS, Fabric, SWITCH_PORTS_MAX, VIRTUAL_NETWORKS_MAX, VLANS_MAX};
-use crate::base::tenant::Tenant;
-use crate::base::time::Duration;
-use crate::net::address::Prefix;
 use crate::net::links;
 use crate::net::routes::{RouteEntry, RouteSource};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::net::Ipv4Addr;
+use rayos_base::tenant::Tenant;
+use rayos_base::time::Duration;
+use rayos_socket::address::Prefix;
 use serde::{Deserialize, Serialize};
 use smoltcp::wire::EthernetAddress;
 

@@ -12,10 +12,10 @@ use super::packet::Packet;
 use super::path::BATCH;
 use super::port::{Abilities, Attachment};
 use super::{CARDS, VIRTUAL_NETWORKS_MAX, rewrite};
-use crate::base::network_port::{Frame, Offload, QueuePair};
-use crate::base::time::Instant;
 use alloc::vec::Vec;
 use core::mem::take;
+use rayos_base::network_port::{Frame, Offload, QueuePair};
+use rayos_base::time::Instant;
 
 /// The cards as a core sees them.
 #[derive(Clone, Copy, Default)]
@@ -186,7 +186,7 @@ impl Shortcut {
         if matches!(verdict.way, Way::Port(_)) && exit.untagged != Some(verdict.vlan) {
             let (_, _, priority) = LANE_MARKS[usize::from(verdict.lane)];
             let tagged = rewrite::add_tag(&mut packet.frame, verdict.vlan, priority);
-            crate::invariant!(tagged.is_some(), "a card's buffer has no room for a tag");
+            invariant!(tagged.is_some(), "a card's buffer has no room for a tag");
         }
         Ok(card)
     }

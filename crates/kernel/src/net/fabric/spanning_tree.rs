@@ -7,7 +7,7 @@ use super::CARDS;
 use super::bpdu::*;
 use super::headers::Mac;
 use super::switch::UPLINKS;
-use crate::base::time::{Duration, Instant};
+use rayos_base::time::{Duration, Instant};
 
 /// Of a gigabit link (table 17-3).
 const LINK_COST: u32 = 20_000;

@@ -10,11 +10,11 @@ use super::setup::NetworkPlan;
 use super::spanning_tree::{PortRole, PortState, SpanningTree};
 use super::tunnel::Tunnel;
 use super::{CARDS, Fabric};
-use crate::base::time::Duration;
-use crate::net::address::Prefix;
 use alloc::collections::BTreeSet;
 use alloc::string::String;
 use core::net::Ipv4Addr;
+use rayos_base::time::Duration;
+use rayos_socket::address::Prefix;
 
 /// The cards, and the tunnel.
 pub const UPLINKS: usize = CARDS + 1;

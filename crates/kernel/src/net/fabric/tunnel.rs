@@ -13,14 +13,14 @@ use super::rewrite::{DATAGRAM_HEAD_BYTES, set_dscp, write_datagram_head};
 use super::router::ipv4;
 use super::switch::Switch;
 use super::{CARDS, Fabric, OVERLAY_PEERS_MAX};
-use crate::base::network_port::{Checksums, Offload};
-use crate::base::time::Instant;
 use crate::net::outlet::Leg;
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::net::{Ipv4Addr, SocketAddrV4};
+use rayos_base::network_port::{Checksums, Offload};
+use rayos_base::time::Instant;
 use serde::{Deserialize, Serialize};
 
 const VXLAN_PORT: u16 = 4789;

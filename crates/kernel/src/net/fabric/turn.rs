@@ -8,14 +8,14 @@ use super::router::ipv4;
 use super::setup::NO_NETWORK;
 use super::switch::NetworkState;
 use super::*;
-use crate::base::metric::Usage;
-use crate::base::network_port::Offload;
-use crate::base::wall_clock::WallClock;
-use crate::drivers::handlers::DeviceHandlers;
-use crate::limits::FORWARDING_CORES_MAX;
+use crate::handlers::DeviceHandlers;
 use crate::net::network::Network;
 use crate::net::ports::Ports;
 use crate::subsystem::Around;
+use rayos_base::limits::FORWARDING_CORES_MAX;
+use rayos_base::metric::Usage;
+use rayos_base::network_port::Offload;
+use rayos_base::wall_clock::WallClock;
 
 type Devices<'a> = (&'a mut dyn Ports, &'a mut DeviceHandlers);
 

@@ -4,7 +4,7 @@ use super::CARDS;
 use super::path::Path;
 use super::port::{Abilities, PortKind, PortSettings};
 use super::switch::{NetworkState, Switch, UPLINKS, uplink_of};
-use crate::base::time::Duration;
+use rayos_base::time::Duration;
 
 const SWEEP_EVERY: Duration = Duration::from_secs(1);
 

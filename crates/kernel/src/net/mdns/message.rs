@@ -1,9 +1,9 @@
 //! Reads and writes the messages of multicast DNS (RFC 6762, 18).
 
-use crate::net::dns::message::{BadReply, Reader};
-use crate::net::dns::{Kind, Name};
 use alloc::vec::Vec;
 use core::net::IpAddr;
+use rayos_dns::message::{BadReply, Reader};
+use rayos_dns::{Kind, Name};
 
 /// Of records with a host's name (10).
 pub const TTL_SECS: u32 = 120;

@@ -12,13 +12,13 @@ mod turn;
 pub use turn::Mdns;
 
 use self::message::{Heard, Record, TTL_SECS, record};
-use super::dns::{Kind, Name, Question, Verdict};
-use crate::base::prng::Prng;
-use crate::base::time::{Duration, Instant};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::net::IpAddr;
+use rayos_base::prng::Prng;
+use rayos_base::time::{Duration, Instant};
+use rayos_dns::{Kind, Name, Question, Verdict};
 
 pub const PORT: u16 = 5353;
 const PROBES: u8 = 3;

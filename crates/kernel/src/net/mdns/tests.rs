@@ -1,7 +1,7 @@
 //! Responders on one link in memory.
 
 use super::*;
-use crate::net::dns::message::query;
+use rayos_dns::message::query;
 
 fn host(number: u8, is_eager: bool) -> Responder {
     let mut host = Responder::new("rayos", is_eager, number.into());

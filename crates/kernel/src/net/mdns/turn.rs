@@ -1,19 +1,19 @@
 //! Connects the responder to its socket and to the interfaces.
 
 use super::{PORT, Responder, State};
-use crate::base::log::Level;
-use crate::base::tenant::Tenant;
-use crate::limits::NETWORK_PORTS_MAX;
-use crate::net::address::MDNS_GROUP;
 use crate::net::network::Network;
 use crate::net::outlet::Outlet;
-use crate::net::packet::Endpoint;
 use crate::net::stack::Stack;
 use crate::net::udp::UdpSocket;
 use crate::subsystem::Around;
 use alloc::boxed::Box;
 use alloc::format;
 use core::net::IpAddr;
+use rayos_base::limits::NETWORK_PORTS_MAX;
+use rayos_base::log::Level;
+use rayos_base::tenant::Tenant;
+use rayos_socket::address::MDNS_GROUP;
+use rayos_socket::packet::Endpoint;
 
 /// Shows receivers that a packet has passed no router (RFC 6762, 11).
 const HOP_LIMIT: u8 = 255;

@@ -5,19 +5,19 @@
 //! questions rarer, down to one every `INTERVAL_MOST` (RFC 4330, 10).
 
 use super::message::{self, BadReply};
-use crate::base::config::TimeServers;
-use crate::base::fixed::Vec;
-use crate::base::prng::Prng;
-use crate::base::time::{Duration, Instant};
-use crate::base::time_key::TimeKey;
-use crate::base::wall_time::WallTime;
-use crate::limits::LEASE_ADDRESSES_MAX;
-use crate::net::datagram_sockets::{Datagrams, SocketId};
-use crate::net::dns::{Answer, Failure, Kind, LookupId, Name, Resolver};
-use crate::net::packet::Endpoint;
-use crate::net::stream::Streams;
+use crate::config::TimeServers;
+use crate::config::time_key::TimeKey;
 use core::fmt;
 use core::net::{IpAddr, Ipv4Addr};
+use rayos_base::fixed::Vec;
+use rayos_base::limits::LEASE_ADDRESSES_MAX;
+use rayos_base::prng::Prng;
+use rayos_base::time::{Duration, Instant};
+use rayos_base::wall_time::WallTime;
+use rayos_dns::{Answer, Failure, Kind, LookupId, Name, Resolver};
+use rayos_socket::datagram::{Datagrams, SocketId};
+use rayos_socket::packet::Endpoint;
+use rayos_socket::stream::Streams;
 
 const PORT: u16 = 123;
 const REPLY_WITHIN: Duration = Duration::from_secs(2);

@@ -1,9 +1,9 @@
 //! Writes and parses NTP messages (RFC 5905, 7.3).
 
-use crate::base::time::Duration;
-use crate::base::time_key::TimeKey;
-use crate::base::wall_time::WallTime;
+use crate::config::time_key::TimeKey;
 use alloc::vec::Vec;
+use rayos_base::time::Duration;
+use rayos_base::wall_time::WallTime;
 use rayos_tls::quic::Secret;
 
 pub const MESSAGE_BYTES: usize = 48;

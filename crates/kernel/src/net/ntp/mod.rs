@@ -7,10 +7,10 @@ mod tests;
 
 pub use client::{Around, Progress};
 
-use crate::base::machine::BootView;
-use crate::base::time::Instant;
-use crate::base::wall_clock::{Setting, TimeSource, WallClock};
+use crate::config::BootView;
 use client::Client;
+use rayos_base::time::Instant;
+use rayos_base::wall_clock::{Setting, TimeSource, WallClock};
 
 pub struct TimeKeeper {
     clock: WallClock,

@@ -3,15 +3,15 @@
 use super::client::{Around, Client, Progress, Sample};
 use super::message::tests::reply;
 use super::message::{BadReply, signed};
-use crate::base::config::Config;
-use crate::base::time::{Duration, Instant};
-use crate::base::wall_time::WallTime;
-use crate::net::datagram_sockets::SocketId;
-use crate::net::dns::Resolver;
-use crate::net::dns::tests::rig::{self, Wire};
-use crate::net::packet::Endpoint;
-use crate::net::stream::memory::MemoryStreams;
+use crate::config::Config;
 use core::net::{IpAddr, Ipv4Addr};
+use rayos_base::time::{Duration, Instant};
+use rayos_base::wall_time::WallTime;
+use rayos_dns::Resolver;
+use rayos_dns::rig::{self, Wire};
+use rayos_socket::datagram::SocketId;
+use rayos_socket::packet::Endpoint;
+use rayos_socket::stream::memory::MemoryStreams;
 use std::vec::Vec;
 
 const FIRST: Ipv4Addr = Ipv4Addr::new(10, 0, 2, 3);

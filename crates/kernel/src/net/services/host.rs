@@ -1,17 +1,17 @@
 //! The services on a network: their open doors and the way through.
 
 use super::{Datagrams, Doors, Reply, ServiceView, Services};
-use crate::base::fixed::Map;
-use crate::base::metric::Usage;
-use crate::base::service::{Service, ServiceSet};
-use crate::base::tenant::Tenant;
-use crate::limits::SERVICE_CONNECTIONS_MAX;
-use crate::net::firewall::Firewall;
+use crate::config::service::{Service, ServiceSet};
 use crate::net::outlet::Outlet;
-use crate::net::packet::{Endpoint, protocol};
-use crate::net::stream::{ServicePorts, TcpStreams};
-use crate::net::tcp::Tcp;
 use crate::net::udp::{UdpError, UdpSocket};
+use rayos_base::fixed::Map;
+use rayos_base::limits::SERVICE_CONNECTIONS_MAX;
+use rayos_base::metric::Usage;
+use rayos_base::tenant::Tenant;
+use rayos_firewall::Firewall;
+use rayos_socket::packet::{Endpoint, protocol};
+use rayos_tcp::Tcp;
+use rayos_tcp::{ServicePorts, TcpStreams};
 
 /// Connections that wait to be served.
 const BACKLOG: usize = SERVICE_CONNECTIONS_MAX / 4;

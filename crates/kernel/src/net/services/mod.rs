@@ -17,13 +17,13 @@ pub use pattern::Pattern;
 pub use sum::StreamSum;
 pub use view::{ServiceCounters, ServiceView};
 
-use super::fairness::{Client, greediest};
-use super::packet::Endpoint;
-use super::stream::{StreamId, StreamState, Streams};
-use crate::base::fixed::{Full, Table, Vec};
-use crate::base::metric::Usage;
-use crate::base::service::{Service, ServiceSet};
-use crate::limits::SERVICE_CONNECTIONS_MAX;
+use crate::config::service::{Service, ServiceSet};
+use rayos_base::fixed::{Full, Table, Vec};
+use rayos_base::limits::SERVICE_CONNECTIONS_MAX;
+use rayos_base::metric::Usage;
+use rayos_socket::fairness::{Client, greediest};
+use rayos_socket::packet::Endpoint;
+use rayos_socket::stream::{StreamId, StreamState, Streams};
 
 /// Bytes that one connection moves in one step, so that others get their turn.
 const STEP_BYTES: usize = 256 * 1024;

@@ -3,9 +3,9 @@
 //! It repeats after a prime number of bytes, so no mistake about a segment, a page or a
 //! buffer lands on the same bytes by chance.
 
-use crate::base::prng::Prng;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
+use rayos_base::prng::Prng;
 
 /// The largest prime below 32 KiB.
 const PERIOD_BYTES: usize = 32_749;

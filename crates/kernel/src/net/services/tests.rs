@@ -1,8 +1,8 @@
 //! The services over streams and datagrams in memory.
 
 use super::*;
-use crate::net::stream::memory::MemoryStreams;
 use core::net::{IpAddr, Ipv4Addr};
+use rayos_socket::stream::memory::MemoryStreams;
 use std::collections::VecDeque;
 use std::vec;
 use std::vec::Vec;

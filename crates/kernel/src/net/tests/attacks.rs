@@ -1,8 +1,8 @@
 //! Hosts that lie: floods, spoofs and fragments that contradict each other.
 
 use super::rig::{OWN_IP, PEER, PEER_IP, Rig, TENANT, arp, echo, ethernet, ipv4, udp};
-use crate::base::prng::Prng;
-use crate::base::time::Duration;
+use rayos_base::prng::Prng;
+use rayos_base::time::Duration;
 use std::vec::Vec;
 
 const LIAR: [u8; 6] = [0x66, 0, 0, 0, 0, 0x66];
@@ -10,7 +10,7 @@ const LIAR: [u8; 6] = [0x66, 0, 0, 0, 0, 0x66];
 /// The hardware address that a packet to the peer goes to.
 fn way_to_peer(rig: &mut Rig) -> Vec<u8> {
     let socket = rig.outlet().bind_udp(TENANT, None, 99).unwrap();
-    let to = crate::net::packet::Endpoint {
+    let to = rayos_socket::packet::Endpoint {
         address: PEER_IP.into(),
         port: 7,
     };
@@ -70,7 +70,7 @@ fn a_flood_of_strange_senders_asks_for_a_bounded_number_of_them() {
         let sent = rig.give(&ipv4([10, 0, 0, host], 1, (0, 0, false), &echo(8)));
         asked += sent.len();
     }
-    assert_eq!(asked, crate::limits::NEIGHBOURS_ASKED_MAX);
+    assert_eq!(asked, rayos_base::limits::NEIGHBOURS_ASKED_MAX);
     rig.run_for(Duration::from_secs(10));
     assert!(
         rig.in_use().iter().all(|(_, used)| *used == 0),
@@ -126,7 +126,7 @@ fn fragments_beyond_all_bounds_take_no_more_than_their_places() {
         .iter()
         .find(|(name, _)| *name == "LONG")
         .map(|(_, used)| *used);
-    assert!(long.is_some_and(|used| used <= crate::limits::REASSEMBLIES_MAX as u64));
+    assert!(long.is_some_and(|used| used <= rayos_base::limits::REASSEMBLIES_MAX as u64));
     rig.run_for(Duration::from_secs(31));
     assert!(
         rig.in_use().iter().all(|(_, used)| *used == 0),

@@ -1,9 +1,9 @@
 //! Flows that are too many or forgotten take the network from nobody.
 
 use super::rig::{OWN_IP, PEER_IP, Rig, TENANT, echo, ipv4};
-use crate::base::time::Duration;
-use crate::net::firewall::words::{Remote, parse_rule};
-use crate::net::packet::Endpoint;
+use rayos_base::time::Duration;
+use rayos_firewall::words::{Remote, parse_rule};
+use rayos_socket::packet::Endpoint;
 use std::vec::Vec;
 
 const WHOLE: (u16, u16, bool) = (0, 0, false);

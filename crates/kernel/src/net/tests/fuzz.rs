@@ -1,10 +1,10 @@
 //! A hundred thousand frames that are nearly right.
 
 use super::rig::{OWN, PEER, PEER_IP, Rig, TENANT, arp, echo, ethernet, ipv4, udp};
-use crate::base::prng::Prng;
-use crate::base::time::Duration;
-use crate::net::checksum::{Sum, checksum};
 use core::net::{IpAddr, Ipv6Addr};
+use rayos_base::prng::Prng;
+use rayos_base::time::Duration;
+use rayos_socket::checksum::{Sum, checksum};
 use std::vec::Vec;
 
 const FRAMES: usize = 100_000;

@@ -1,13 +1,13 @@
 //! Known bytes in, known bytes out.
 
 use super::rig::{OWN, OWN_IP, PEER, PEER_IP, Rig, TENANT, arp, echo, ethernet, ipv4, udp};
-use crate::base::network_port::Offload;
-use crate::base::time::Duration;
-use crate::net::checksum::checksum;
-use crate::net::packet::Endpoint;
 use crate::net::ping::PingRequest;
-use crate::net::segment::{Departure, SegmentSink, SendError};
 use core::net::IpAddr;
+use rayos_base::network_port::Offload;
+use rayos_base::time::Duration;
+use rayos_socket::checksum::checksum;
+use rayos_socket::packet::Endpoint;
+use rayos_tcp::segment::{Departure, SegmentSink, SendError};
 use std::vec::Vec;
 
 const WHOLE: (u16, u16, bool) = (0, 0, false);
@@ -103,7 +103,7 @@ fn errors_are_sent_at_a_bounded_rate() {
             .give(&ipv4(PEER_IP, 17, WHOLE, &udp(5000, 9, b"x")))
             .len();
     }
-    assert_eq!(count, crate::limits::ICMP_ERRORS_PER_S);
+    assert_eq!(count, rayos_base::limits::ICMP_ERRORS_PER_S);
     rig.run_for(Duration::from_secs(1));
     assert_eq!(
         rig.give(&ipv4(PEER_IP, 17, WHOLE, &udp(1, 9, b"x"))).len(),
@@ -170,7 +170,7 @@ fn a_full_queue_drops_and_a_closed_socket_gives_all_frames_back() {
     for _ in 0..200 {
         rig.give(&ipv4(PEER_IP, 17, WHOLE, &udp(5000, 7, b"hello")));
     }
-    assert_eq!(rig.in_use()[0].1, crate::limits::UDP_QUEUE_MAX as u64);
+    assert_eq!(rig.in_use()[0].1, rayos_base::limits::UDP_QUEUE_MAX as u64);
     rig.outlet().close_udp(socket);
     assert_eq!(rig.in_use()[0].1, 0);
 }
@@ -248,7 +248,7 @@ fn a_row_of_segments_is_cut_here_when_the_device_cannot() {
             index == 2,
             "FIN and PSH at the end"
         );
-        let mut sum = crate::net::checksum::Sum::pseudo_header(
+        let mut sum = rayos_socket::checksum::Sum::pseudo_header(
             OWN_IP.into(),
             PEER_IP.into(),
             6,
@@ -283,7 +283,7 @@ fn a_device_that_cuts_gets_the_whole_row() {
         is_ipv6: false,
     };
     assert_eq!(sent[0].1, expected);
-    let pseudo = crate::net::checksum::Sum::pseudo_header(OWN_IP.into(), PEER_IP.into(), 6, 270);
+    let pseudo = rayos_socket::checksum::Sum::pseudo_header(OWN_IP.into(), PEER_IP.into(), 6, 270);
     assert_eq!(sent[0].0[50..52], pseudo.partial().to_be_bytes());
 }
 

@@ -1,17 +1,17 @@
 //! A network on a port whose both ends the test holds.
 
-use crate::base::buffer::Buffer;
-use crate::base::config::AddressSource;
-use crate::base::metric::Usage;
-use crate::base::network_port::{Checksums, Frame, NetworkPort, Offload, PortCounters, PortFacts};
-use crate::base::service::ServiceSet;
-use crate::base::tenant::Tenant;
-use crate::base::time::{Duration, Instant};
-use crate::drivers::handlers::DeviceHandlers;
+use crate::config::AddressSource;
+use crate::config::service::ServiceSet;
+use crate::handlers::DeviceHandlers;
 use crate::net::network::{Network, Setup};
 use crate::net::outlet::Outlet;
 use crate::net::ports::Ports;
 use core::net::Ipv4Addr;
+use rayos_base::buffer::Buffer;
+use rayos_base::metric::Usage;
+use rayos_base::network_port::{Checksums, Frame, NetworkPort, Offload, PortCounters, PortFacts};
+use rayos_base::tenant::Tenant;
+use rayos_base::time::{Duration, Instant};
 use std::boxed::Box;
 use std::collections::VecDeque;
 use std::vec::Vec;
@@ -148,8 +148,8 @@ impl Rig {
 
     /// Lets everything in, so that the stack behind the firewall is what is tested.
     fn open_firewall(&mut self) {
-        use crate::net::firewall::Rule;
-        use crate::net::firewall::{Side, Verdict};
+        use rayos_firewall::Rule;
+        use rayos_firewall::{Side, Verdict};
         let rule = Rule {
             verdict: Verdict::Allow,
             direction: None,
@@ -261,7 +261,7 @@ pub fn ipv4(source: [u8; 4], protocol: u8, fragment: (u16, u16, bool), payload: 
     packet.extend_from_slice(&[64, protocol, 0, 0]);
     packet.extend_from_slice(&source);
     packet.extend_from_slice(&OWN_IP);
-    let sum = crate::net::checksum::checksum(&packet);
+    let sum = rayos_socket::checksum::checksum(&packet);
     packet[10..12].copy_from_slice(&sum.to_be_bytes());
     packet.extend_from_slice(payload);
     ethernet(OWN, PEER, 0x0800, &packet)
@@ -270,7 +270,7 @@ pub fn ipv4(source: [u8; 4], protocol: u8, fragment: (u16, u16, bool), payload: 
 pub fn echo(size: usize) -> Vec<u8> {
     let mut message = std::vec![8, 0, 0, 0, 0x12, 0x34, 0, 1];
     message.extend((0..size).map(|index| index as u8));
-    let sum = crate::net::checksum::checksum(&message);
+    let sum = rayos_socket::checksum::checksum(&message);
     message[2..4].copy_from_slice(&sum.to_be_bytes());
     message
 }

@@ -1,11 +1,11 @@
 //! Router advertisements: true ones are believed, and others crowd nobody out.
 
 use super::rig::{OWN, Rig, ethernet};
-use crate::base::time::Duration;
-use crate::limits::{ROUTER_PREFIXES_MAX, ROUTERS_MAX};
-use crate::net::checksum::Sum;
 use crate::net::routes::RouteSource;
 use core::net::{IpAddr, Ipv6Addr};
+use rayos_base::limits::{ROUTER_PREFIXES_MAX, ROUTERS_MAX};
+use rayos_base::time::Duration;
+use rayos_socket::checksum::Sum;
 use std::string::{String, ToString};
 use std::vec::Vec;
 
@@ -245,7 +245,7 @@ fn the_smallest_mtu_that_is_possible_is_used() {
     assert_eq!(known.mtu(), 600);
     rig.introduce_peer();
     for (to, segment) in [("10.0.0.2", 560_u16), (REAL, 1220)] {
-        let remote = crate::net::packet::Endpoint {
+        let remote = rayos_socket::packet::Endpoint {
             address: to.parse().unwrap(),
             port: 80,
         };

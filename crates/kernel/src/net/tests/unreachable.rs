@@ -1,12 +1,12 @@
 //! Hosts that cannot be reached: who asks for them is told why, and at once.
 
 use super::rig::{OWN_IP, PEER_IP, Rig, TENANT, ipv4};
-use crate::base::time::Duration;
-use crate::net::checksum::checksum;
-use crate::net::packet::Endpoint;
 use crate::net::ping::{PingRequest, PingView};
-use crate::net::tcp::End;
 use crate::net::unreachable::Unreachable;
+use rayos_base::time::Duration;
+use rayos_socket::checksum::checksum;
+use rayos_socket::packet::Endpoint;
+use rayos_tcp::End;
 use std::vec::Vec;
 
 fn ping(rig: &mut Rig, target: [u8; 4], span: Duration) -> PingView {

@@ -5,17 +5,18 @@
 
 use super::link::{Reason, Stage};
 use super::{TLS_JOBS_MAX, Tls};
-use crate::base::job::Order;
-use crate::base::time::{Duration, Instant};
-use crate::net::fairness::Client;
-use crate::net::stream::StreamId;
-use crate::net::tcp::{End, StateName, Tcp};
-use crate::subsystem::{Answer, Around};
+use crate::subsystem::Around;
 use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::net::SocketAddr;
+use rayos_base::job::Order;
+use rayos_base::oneshot::Answer;
+use rayos_base::time::{Duration, Instant};
+use rayos_socket::fairness::Client;
+use rayos_socket::stream::StreamId;
+use rayos_tcp::{End, StateName, Tcp};
 use rayos_tls::{Buffers, Config, Connection, Role, TlsError};
 
 /// About what a key exchange and a signature take.

@@ -6,14 +6,15 @@
 use super::framing::Framing;
 use super::handshakes::Turn;
 use super::{PATIENCE, TLS_BYTES_A_TICK, Tick};
-use crate::base::heap::TryGrow;
-use crate::base::time::{Duration, Instant};
-use crate::net::fairness::Client;
-use crate::net::packet::Endpoint;
-use crate::net::stream::{StreamId, StreamState};
-use crate::net::tcp::{Audience, Tcp};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
+use rayos_base::heap::TryGrow;
+use rayos_base::time::{Duration, Instant};
+use rayos_socket::fairness::Client;
+use rayos_socket::packet::Endpoint;
+use rayos_socket::stream::Audience;
+use rayos_socket::stream::{StreamId, StreamState};
+use rayos_tcp::Tcp;
 use rayos_tls::{Buffers, Connection, Role, TlsError};
 
 /// rustls takes handshake messages of 64 KiB; the rest is for the headers of their records.

@@ -1,10 +1,10 @@
 //! The table of TLS connections: their memory, and which of them have work.
 
 use super::link::Link;
-use crate::net::stream::StreamId;
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
+use rayos_socket::stream::StreamId;
 
 #[derive(Default)]
 pub struct Links {

@@ -16,23 +16,21 @@ mod streams;
 mod turn;
 
 pub use ports::{NODE_TLS_PORT, TlsPort};
-pub use rayos_tls::Alpn;
 pub use streams::TlsStreams;
 
-use super::packet::Endpoint;
-use super::stream::StreamId;
-use super::tcp::Audience;
-use crate::base::histogram::Histogram;
-use crate::base::metric::Usage;
-use crate::base::time::{Duration, Instant};
-use crate::limits::TCP_AUDIENCES_MAX;
-use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use handshakes::Handshakes;
 use links::Links;
 use ports::Listener;
+use rayos_base::histogram::Histogram;
+use rayos_base::limits::TCP_AUDIENCES_MAX;
+use rayos_base::metric::Usage;
+use rayos_base::time::{Duration, Instant};
+use rayos_socket::packet::Endpoint;
+use rayos_socket::stream::Audience;
+use rayos_socket::stream::StreamId;
 use rayos_tls::Config;
 
 limits! {
@@ -48,17 +46,6 @@ limits! {
 const AUDIENCE: Audience = (TCP_AUDIENCES_MAX - 1) as Audience;
 /// For a handshake, and for the last bytes of a released connection.
 const PATIENCE: Duration = Duration::from_secs(10);
-
-/// How a connection to a server is protected.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub enum Protection {
-    #[default]
-    None,
-    /// TLS; the server must have a certificate for this name or address.
-    Tls(Box<str>),
-    /// Mutual TLS to the node at that address, which hands the connection to its own port.
-    Cluster,
-}
 
 counters! {
     /// What became of TLS connections.

@@ -4,12 +4,13 @@
 //! the server answers with one byte: 1 if that port is open. So a request is never sent to a node that refuses it.
 
 use super::link::{Link, Owner, Reason, Service, Stage};
-use super::{AUDIENCE, Alpn, PATIENCE, Tls};
-use crate::base::tenant::Tenant;
-use crate::base::time::Instant;
-use crate::net::stream::StreamId;
-use crate::net::tcp::{ListenerId, Options, Tcp, TcpError};
+use super::{AUDIENCE, PATIENCE, Tls};
 use alloc::boxed::Box;
+use rayos_base::tenant::Tenant;
+use rayos_base::time::Instant;
+use rayos_socket::stream::Alpn;
+use rayos_socket::stream::StreamId;
+use rayos_tcp::{ListenerId, Options, Tcp, TcpError};
 use rayos_tls::{Connection, Role, TlsError};
 
 /// Where nodes reach each other's ports with mutual TLS.

@@ -1,10 +1,12 @@
 //! Connections with and without TLS, as one set of byte streams.
 
 use super::link::{Link, Owner, SMALL_SHARE_BYTES, Service, Stage};
-use super::{Alpn, NODE_TLS_PORT, Protection, Tls};
-use crate::net::packet::Endpoint;
-use crate::net::stream::{ConnectError, StreamId, StreamState, Streams, TcpStreams};
+use super::{NODE_TLS_PORT, Tls};
 use core::net::IpAddr;
+use rayos_socket::packet::Endpoint;
+use rayos_socket::stream::{Alpn, Protection};
+use rayos_socket::stream::{ConnectError, StreamId, StreamState, Streams};
+use rayos_tcp::TcpStreams;
 use rayos_tls::Role;
 
 /// The most that a record holds.

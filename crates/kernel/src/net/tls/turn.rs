@@ -2,12 +2,12 @@
 
 use super::link::{Link, Owner, Reason, Stage};
 use super::{AUDIENCE, PATIENCE, TLS_BYTES_A_TICK, Tick, Tls};
-use crate::base::time::{Duration, Instant};
-use crate::net::fairness::Client;
-use crate::net::stream::{StreamId, StreamState};
-use crate::net::tcp::Tcp;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
+use rayos_base::time::{Duration, Instant};
+use rayos_socket::fairness::Client;
+use rayos_socket::stream::{StreamId, StreamState};
+use rayos_tcp::Tcp;
 use rayos_tls::{Buffers, Connection};
 
 /// Fewer than a server accepts in a tick, so that none is left waiting.

@@ -1,13 +1,13 @@
 //! `network capture`: the frames at a mirror port, as pcap.
 
-use crate::base::report::Report;
-use crate::base::time::Duration;
 use crate::net::network::Network;
 use crate::observe::profile::pprof::Digits;
 use crate::storage::commands::files::write_whole;
 use crate::subsystem::*;
 use alloc::boxed::Box;
 use alloc::string::String;
+use rayos_base::report::Report;
+use rayos_base::time::Duration;
 
 const WRITTEN_WITHIN: Duration = Duration::from_secs(30);
 

@@ -1,9 +1,9 @@
 //! `cpu`: the processor, its cores and security features.
 
-use crate::base::fixed::Text;
-use crate::base::report::{Report, Value};
 use crate::observe::history::History;
 use crate::subsystem::*;
+use rayos_base::fixed::Text;
+use rayos_base::report::{Report, Value};
 
 pub const ROWS: Rows = &[command(
     Group::Machine,

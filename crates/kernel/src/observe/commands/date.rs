@@ -1,10 +1,10 @@
 //! `date`: the time of day, and where it comes from.
 
-use crate::base::report::Report;
-use crate::base::report::Value;
-use crate::base::wall_time::WallTime;
-use crate::outbound::Outbound;
+use crate::clients::Outbound;
 use crate::subsystem::*;
+use rayos_base::report::Report;
+use rayos_base::report::Value;
+use rayos_base::wall_time::WallTime;
 
 pub const ROWS: Rows = &[command(
     Group::Machine,

@@ -1,11 +1,11 @@
 //! `debug`: makes the kernel fail on purpose, if `debug=1` allows it.
 
-use crate::base::job::Order;
-use crate::base::machine::DebugAction;
-use crate::base::report::Report;
-use crate::base::time::Duration;
 use crate::subsystem::*;
 use alloc::boxed::Box;
+use rayos_base::job::Order;
+use rayos_base::machine::DebugAction;
+use rayos_base::report::Report;
+use rayos_base::time::Duration;
 
 pub const ROWS: Rows = &[Command {
     has_default: false,

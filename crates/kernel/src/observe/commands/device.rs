@@ -1,11 +1,11 @@
 //! `device`: lists devices with their drivers and counters, and resets them.
 
-use crate::base::report::Report;
-use crate::base::report::Value;
-use crate::drivers::devices::ResetError;
-use crate::drivers::devices::view::DeviceView;
-use crate::drivers::pci::address::Address;
 use crate::subsystem::*;
+use rayos_base::report::Report;
+use rayos_base::report::Value;
+use rayos_drivers::devices::ResetError;
+use rayos_drivers::devices::view::DeviceView;
+use rayos_drivers::pci::address::Address;
 
 pub const ROWS: Rows = &[command(
     Group::Machine,

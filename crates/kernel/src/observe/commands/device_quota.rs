@@ -1,15 +1,15 @@
 //! `device quota`, `device audit`: limits of tenants, and denied operations.
 
-use crate::base::fixed::Text;
-use crate::base::quantity::Quantity;
-use crate::base::report::Report;
-use crate::base::report::Value;
-use crate::base::tenant::Tenant;
-use crate::base::unit::Unit;
-use crate::drivers::handlers::{
+use crate::handlers::{
     AuditEvent, Device, DeviceHandlers, InputKind, Measure, QuotaView, Resource,
 };
 use crate::subsystem::*;
+use rayos_base::fixed::Text;
+use rayos_base::quantity::Quantity;
+use rayos_base::report::Report;
+use rayos_base::report::Value;
+use rayos_base::tenant::Tenant;
+use rayos_base::unit::Unit;
 
 const TENANT: Word = Word::Tenant { least: 0 };
 const QUOTA: Word = Word::Keyword(&Resource::NAMES);

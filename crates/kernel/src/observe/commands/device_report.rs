@@ -2,13 +2,13 @@
 //!
 //! It is meant to be published, so it has no serial numbers, network addresses or settings.
 
-use crate::base::report::Report;
 use crate::storage::commands::files::write_whole;
-use crate::storage::files;
 use crate::subsystem::*;
 use alloc::string::String;
 use alloc::vec::Vec;
 use alloc::{format, vec};
+use rayos_base::report::Report;
+use rayos_fat::files;
 
 pub const ROWS: Rows = &[more(
     "device",

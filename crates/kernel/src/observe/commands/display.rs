@@ -1,7 +1,7 @@
 //! `display`: the size of the virtual display, and its update counters.
 
-use crate::base::report::Report;
 use crate::subsystem::*;
+use rayos_base::report::Report;
 
 pub const ROWS: Rows = &[command(
     Group::Machine,

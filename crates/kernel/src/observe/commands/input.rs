@@ -1,10 +1,10 @@
 //! `input`: events from mice, tablets and touch screens.
 
-use crate::base::input::event;
-use crate::base::report::Report;
-use crate::base::report::Value;
 use crate::observe::Observer;
 use crate::subsystem::*;
+use rayos_base::input::event;
+use rayos_base::report::Report;
+use rayos_base::report::Value;
 
 pub const ROWS: Rows = &[command(
     Group::Machine,

@@ -1,8 +1,8 @@
 //! `irq`: interrupt counts by source.
 
-use crate::base::report::Report;
-use crate::base::report::Value;
 use crate::subsystem::*;
+use rayos_base::report::Report;
+use rayos_base::report::Value;
 
 pub const ROWS: Rows = &[command(
     Group::Machine,

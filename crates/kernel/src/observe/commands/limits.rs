@@ -1,7 +1,7 @@
 //! `limits`: the capacity of every table, and how much is in use.
 
-use crate::base::report::Report;
 use crate::subsystem::*;
+use rayos_base::report::Report;
 
 pub const ROWS: Rows = &[command(
     Group::Observe,

@@ -1,17 +1,17 @@
 //! `mem`: memory use.
 
-use crate::base::job::Order;
-use crate::base::prng::Prng;
-use crate::base::report::{Report, Value};
-use crate::base::time::Duration;
-use crate::memory::allocators::region::STRATEGIES;
-use crate::memory::allocators::trace::Trace;
-use crate::memory::control::control;
 use crate::subsystem::*;
 use alloc::collections::BTreeSet;
 use alloc::string::ToString;
 use alloc::vec::Vec;
 use core::ops::Range;
+use rayos_base::job::Order;
+use rayos_base::prng::Prng;
+use rayos_base::report::{Report, Value};
+use rayos_base::time::Duration;
+use rayos_platform::memory::allocators::region::STRATEGIES;
+use rayos_platform::memory::allocators::trace::Trace;
+use rayos_platform::memory::control::control;
 
 const BENCH_ALLOCATIONS: usize = 5000;
 const BENCH_LIMIT: Duration = Duration::from_secs(120);

@@ -1,10 +1,10 @@
 //! `observe`: all that is measured.
 
-use crate::base::report::{Report, Value};
-use crate::base::time::Instant;
 use crate::observe::metrics::{Exposition, Format, Kept, Samples};
 use crate::subsystem::*;
 use alloc::boxed::Box;
+use rayos_base::report::{Report, Value};
+use rayos_base::time::Instant;
 
 const OPEN_METRICS: &str = "openmetrics";
 const PROMETHEUS: &str = "prometheus";

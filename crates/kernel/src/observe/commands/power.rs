@@ -1,13 +1,13 @@
 //! `reboot`, `poweroff`: the answer goes out first.
 
-use crate::base::machine::PowerAction;
-use crate::base::report::Report;
-use crate::base::time::Duration;
-use crate::cluster::database::Database;
-use crate::storage::overwrite;
+use crate::cluster::kv::Database;
 use crate::subsystem::*;
 use crate::workloads::schedule;
 use alloc::boxed::Box;
+use rayos_base::machine::PowerAction;
+use rayos_base::report::Report;
+use rayos_base::time::Duration;
+use rayos_block::overwrite;
 
 const DRAIN: &str = "drain";
 const DRAIN_WITHIN: Duration = Duration::from_secs(300);

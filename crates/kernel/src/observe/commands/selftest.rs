@@ -1,13 +1,13 @@
 //! `selftest`: tests of the running machine.
 
-use crate::base::digest::{Digest, sha256};
-use crate::base::job::Order;
-use crate::base::machine::{SelfTest, SelfTestError};
-use crate::base::report::Report;
-use crate::base::report::Value;
-use crate::base::time::Duration;
 use crate::subsystem::*;
 use alloc::collections::VecDeque;
+use rayos_base::digest::{Digest, sha256};
+use rayos_base::job::Order;
+use rayos_base::machine::{SelfTest, SelfTestError};
+use rayos_base::report::Report;
+use rayos_base::report::Value;
+use rayos_base::time::Duration;
 
 const WAKE_UP_COUNT: Word = Word::Number {
     least: 1,

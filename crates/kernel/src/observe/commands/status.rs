@@ -1,14 +1,9 @@
 //! `status`: the state of the system, missing devices, full tables.
 
 use super::version::VERSION;
-use crate::base::config::ShellMode;
-use crate::base::fixed::Text;
-use crate::base::report::Report;
-use crate::base::report::Value;
-use crate::base::tenant::Tenant;
-use crate::base::time::Instant;
-use crate::cluster::database::Database;
+use crate::cluster::kv::Database;
 use crate::cluster::notary::Notary;
+use crate::config::ShellMode;
 use crate::net::interface::LOOPBACK;
 use crate::net::network::Network;
 use crate::net::view::NetworkView;
@@ -20,6 +15,11 @@ use crate::storage::Storage;
 use crate::subsystem::*;
 use alloc::string::String;
 use alloc::vec::Vec;
+use rayos_base::fixed::Text;
+use rayos_base::report::Report;
+use rayos_base::report::Value;
+use rayos_base::tenant::Tenant;
+use rayos_base::time::Instant;
 
 pub const ROWS: Rows = &[command(
     Group::Observe,
@@ -147,7 +147,7 @@ fn add_warnings(around: &Around, report: &mut Report) {
     around
         .subsystems()
         .for_each(|it| it.visit_warnings(&mut add));
-    for name in crate::cluster::diststore::zero_access_keys(around) {
+    for name in crate::cluster::objects::zero_access_keys(around) {
         let text =
             format_args!("the secret of S3 key {name} is all zeros; revoke it and grant it again");
         add("diststore keys", text);

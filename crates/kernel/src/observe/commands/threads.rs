@@ -1,7 +1,7 @@
 //! `threads`: the threads with their CPU time and stacks.
 
-use crate::base::report::Report;
 use crate::subsystem::*;
+use rayos_base::report::Report;
 
 pub const ROWS: Rows = &[command(
     Group::Machine,

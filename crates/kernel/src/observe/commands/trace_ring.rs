@@ -1,8 +1,8 @@
 //! `trace-ring`: the latest events of all cores.
 
-use crate::base::report::Report;
-use crate::limits::TRACE_EVENTS_MAX;
 use crate::subsystem::*;
+use rayos_base::limits::TRACE_EVENTS_MAX;
+use rayos_base::report::Report;
 
 const EVENT_COUNT: Word = Word::Number {
     least: 1,

@@ -1,9 +1,9 @@
 //! `uptime`: how long the kernel has been running, and how it was booted.
 
-use crate::base::report::Report;
-use crate::base::time::Instant;
-use crate::base::wall_time::WallTime;
 use crate::subsystem::*;
+use rayos_base::report::Report;
+use rayos_base::time::Instant;
+use rayos_base::wall_time::WallTime;
 
 pub const ROWS: Rows = &[command(
     Group::Machine,

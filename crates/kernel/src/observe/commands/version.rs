@@ -1,7 +1,7 @@
 //! `version`: the version and how the kernel was built.
 
-use crate::base::report::Report;
 use crate::subsystem::*;
+use rayos_base::report::Report;
 
 pub const ROWS: Rows = &[command(
     Group::Machine,

@@ -3,8 +3,8 @@
 use super::Exporter;
 use super::spans::parse_url;
 use super::syslog::{Target, ends};
-use crate::base::report::Report;
 use crate::subsystem::*;
+use rayos_base::report::Report;
 
 pub const ROWS: Rows = &[
     more(

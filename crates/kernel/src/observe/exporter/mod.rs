@@ -11,11 +11,11 @@ pub mod syslog;
 #[cfg(test)]
 mod tests;
 
-use crate::base::log::Level;
-use crate::base::measurement::Visit;
-use crate::base::time::Instant;
 use crate::subsystem::{Around, Entry, Subsystem};
 use alloc::boxed::Box;
+use rayos_base::log::Level;
+use rayos_base::measurement::Visit;
+use rayos_base::time::Instant;
 use spans::SpanExport;
 use syslog::{Syslog, Target};
 

@@ -3,12 +3,12 @@
 //! The numbers are those of the fields in `trace.proto`, `common.proto` and `resource.proto` of
 //! <https://github.com/open-telemetry/opentelemetry-proto>.
 
-use crate::base::fixed::Full;
-use crate::base::protobuf::Writer;
-use crate::base::span::{Kind, Span, Value};
-use crate::base::time::Instant;
-use crate::base::wall_clock::WallClock;
 use crate::observe::commands::version::VERSION;
+use crate::observe::protobuf::Writer;
+use rayos_base::fixed::Full;
+use rayos_base::span::{Kind, Span, Value};
+use rayos_base::time::Instant;
+use rayos_base::wall_clock::WallClock;
 
 const SERVICE: &str = "rayos";
 

@@ -4,18 +4,18 @@
 //! those that were dropped.
 
 use super::otlp;
-use crate::base::fixed::Text;
-use crate::base::protobuf::Writer;
-use crate::base::report::Report;
-use crate::base::span::Spans;
-use crate::base::time::{Duration, Instant};
-use crate::base::wall_clock::WallClock;
+use crate::clients::courier::{Courier, Fate};
 use crate::cluster::Cluster;
-use crate::net::http::{Posted, Url};
 use crate::net::network::Network;
-use crate::outbound::courier::{Courier, Fate};
+use crate::observe::protobuf::Writer;
 use crate::subsystem::Around;
 use alloc::vec;
+use rayos_base::fixed::Text;
+use rayos_base::report::Report;
+use rayos_base::span::Spans;
+use rayos_base::time::{Duration, Instant};
+use rayos_base::wall_clock::WallClock;
+use rayos_http::{Posted, Url};
 
 const PATH: &str = "/v1/traces";
 /// Spans wait so long for others, unless there are enough for a batch.
@@ -126,7 +126,7 @@ impl SpanExport {
         let waiting = spans.ended_from(self.next).map(|(_, span)| span);
         let batch = waiting.take(BATCH_SPANS as usize);
         let written = otlp::write(&mut out, instance, clock, batch).unwrap_or(0);
-        crate::invariant!(written > 0, "not even one span fits a batch");
+        invariant!(written > 0, "not even one span fits a batch");
         self.posted = Some(self.next + written as u64);
         out.written().len()
     }
@@ -182,9 +182,9 @@ fn instance(around: &Around) -> Text<40> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::span::{Context, SPANS_KEPT_MAX};
-    use crate::base::wall_clock::TimeSource;
-    use crate::base::wall_time::WallTime;
+    use rayos_base::span::{Context, SPANS_KEPT_MAX};
+    use rayos_base::wall_clock::TimeSource;
+    use rayos_base::wall_time::WallTime;
 
     /// One a second, so that all are sampled.
     fn end(spans: &mut Spans, count: u64) -> Instant {

@@ -2,10 +2,10 @@
 
 use super::spans::parse_url;
 use super::syslog::{Content, Message, Target};
-use crate::base::fixed::Text;
-use crate::base::log::{Level, Record};
-use crate::base::time::Instant;
-use crate::base::wall_time::WallTime;
+use rayos_base::fixed::Text;
+use rayos_base::log::{Level, Record};
+use rayos_base::time::Instant;
+use rayos_base::wall_time::WallTime;
 use std::string::ToString;
 
 fn line(record: &Record, time: Option<WallTime>) -> std::string::String {

@@ -1,9 +1,9 @@
 //! `observe history`: how the most telling measurements have changed.
 
 use super::{CHOSEN, HISTORY_SECONDS, History, Kind, Row, Series};
-use crate::base::fixed::Text;
-use crate::base::report::{Report, Value};
 use crate::subsystem::*;
+use rayos_base::fixed::Text;
+use rayos_base::report::{Report, Value};
 
 pub const ROWS: Rows = &[more(
     "observe",

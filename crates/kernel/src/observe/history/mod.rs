@@ -11,12 +11,12 @@ mod tests;
 
 pub use series::{Kind, LABEL_BYTES, Series};
 
-use crate::base::measurement::{Measurement, Visit};
-use crate::base::metric::Usage;
-use crate::base::time::{Duration, Instant};
 use crate::subsystem::{Around, Entry, Subsystem};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
+use rayos_base::measurement::{Measurement, Visit};
+use rayos_base::metric::Usage;
+use rayos_base::time::{Duration, Instant};
 
 limits! {
     /// Series of measurements that are remembered, 3 KiB each; 32 cores, 4 disks and 8 network ports fit.

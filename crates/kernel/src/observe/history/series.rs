@@ -2,11 +2,11 @@
 
 use super::SLOTS;
 use super::short::Short;
-use crate::base::fixed::Text;
-use crate::base::histogram::Histogram;
-use crate::base::measurement::{Measurement, Value};
 use alloc::boxed::Box;
 use core::ops::Range;
+use rayos_base::fixed::Text;
+use rayos_base::histogram::Histogram;
+use rayos_base::measurement::{Measurement, Value};
 
 /// Bytes of what tells series of one name apart, such as the name of an interface.
 pub const LABEL_BYTES: usize = 24;

@@ -1,8 +1,8 @@
 //! What the history promises, with made-up measurements.
 
 use super::*;
-use crate::base::histogram::Histogram;
-use crate::base::measurement::Value;
+use rayos_base::histogram::Histogram;
+use rayos_base::measurement::Value;
 use std::string::ToString;
 use std::vec::Vec;
 

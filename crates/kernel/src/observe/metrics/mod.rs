@@ -6,15 +6,15 @@ mod openmetrics;
 
 pub use openmetrics::{Exposition, Format};
 
-use crate::base::histogram::Histogram;
-use crate::base::measurement::{Labels, Measurement, Value};
-use crate::base::time::Duration;
 use crate::subsystem::Around;
 use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt::Write;
 use core::ops::Range;
+use rayos_base::histogram::Histogram;
+use rayos_base::measurement::{Labels, Measurement, Value};
+use rayos_base::time::Duration;
 
 /// One of them, as it was then.
 pub struct Sample {

@@ -3,10 +3,10 @@
 //! A line is written when it is sent, so that an answer takes no more memory than its samples.
 
 use super::{Kept, Sample, Samples};
-use crate::base::histogram::Histogram;
-use crate::base::report::LaterLines;
-use crate::base::time::Duration;
 use core::fmt;
+use rayos_base::histogram::Histogram;
+use rayos_base::report::LaterLines;
+use rayos_base::time::Duration;
 
 /// Histograms are told in steps of two, from 1 us to 9 s; what took longer is in the last one.
 const POWERS: core::ops::Range<u32> = 10..34;
@@ -124,8 +124,8 @@ fn write_histogram(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::measurement::{Labels, Measurement, Value};
-    use crate::base::report::Line;
+    use rayos_base::measurement::{Labels, Measurement, Value};
+    use rayos_base::report::Line;
     use std::format;
     use std::string::String;
 

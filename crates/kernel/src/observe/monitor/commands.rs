@@ -5,14 +5,14 @@ use super::fit::Known;
 use super::reading::Reading;
 use super::series::Phase;
 use super::watcher::{Origin, Watch};
-use crate::base::alert_rule::Rule;
-use crate::base::fixed::Text;
-use crate::base::quantity::parse_span;
-use crate::base::report::Report;
-use crate::base::time::Duration;
-use crate::limits::LINE_MAX;
-use crate::net::http::Url;
+use crate::config::alert_rule::Rule;
 use crate::subsystem::*;
+use rayos_base::fixed::Text;
+use rayos_base::limits::LINE_MAX;
+use rayos_base::quantity::parse_span;
+use rayos_base::report::Report;
+use rayos_base::time::Duration;
+use rayos_http::Url;
 
 const NAME: Argument = required("NAME", Word::Text);
 /// Events that an answer shows unless more are asked for.

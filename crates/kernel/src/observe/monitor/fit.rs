@@ -1,12 +1,12 @@
 //! Whether a rule compares things that can be compared.
 
 use super::reading::Taken;
-use crate::base::alert_rule::{Condition, Rule, Scale};
-use crate::base::closest::closest;
-use crate::base::fixed::Text;
-use crate::base::measurement::Measurement;
-use crate::base::unit::Unit;
+use crate::config::alert_rule::{Condition, Rule, Scale};
 use crate::subsystem::Around;
+use rayos_base::closest::closest;
+use rayos_base::fixed::Text;
+use rayos_base::measurement::Measurement;
+use rayos_base::unit::Unit;
 
 pub type Sentence = Text<200>;
 
@@ -111,8 +111,8 @@ const fn describe(unit: Unit) -> &'static str {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::measurement::Value;
-    use crate::base::time::Duration;
+    use rayos_base::measurement::Value;
+    use rayos_base::time::Duration;
 
     fn misfit(rule: &str) -> Option<Sentence> {
         let rule = Rule::parse(&std::format!("a {rule}")).unwrap();

@@ -4,8 +4,9 @@
 
 use super::Monitor;
 use crate::storage::Storage;
-use crate::subsystem::{Around, LogArea};
+use crate::subsystem::Around;
 use alloc::string::String;
+use rayos_wal::LogArea;
 
 pub const LOG: LogArea = LogArea::small("alerts", 25, 1);
 

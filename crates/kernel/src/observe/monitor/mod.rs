@@ -19,15 +19,15 @@ mod webhook;
 pub use commands::add_firing;
 pub use turn::ENTRY;
 
-use crate::base::alert_rule::{ALERT_LINE_BYTES_MAX, Rule};
-use crate::base::fixed::Full;
-use crate::limits::{HTTP_URL_MAX, LOG_SMALL_BATCH_BYTES};
-use crate::net::http::Url;
+use crate::config::alert_rule::{ALERT_LINE_BYTES_MAX, Rule};
 use crate::subsystem::Around;
 use alloc::string::String;
 use core::fmt::Write;
 use memory::Memory;
 use outlets::Outlets;
+use rayos_base::fixed::Full;
+use rayos_base::limits::{HTTP_URL_MAX, LOG_SMALL_BATCH_BYTES};
+use rayos_http::Url;
 use watcher::{Origin, Watcher};
 
 limits! {

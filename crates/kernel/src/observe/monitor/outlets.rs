@@ -5,16 +5,16 @@ use super::payload::Payload;
 use super::series::Change;
 use super::watcher::Event;
 use super::webhook::{Notice, Webhook};
-use crate::base::alert_rule::{Rule, Severity};
-use crate::base::fixed::{Table, Text};
-use crate::base::log::Level;
-use crate::base::metric::Usage;
-use crate::base::time::Instant;
 use crate::cluster::Cluster;
-use crate::net::http::{Posted, Url};
+use crate::config::alert_rule::{Rule, Severity};
 use crate::net::network::Network;
 use crate::subsystem::Around;
 use alloc::format;
+use rayos_base::fixed::{Table, Text};
+use rayos_base::log::Level;
+use rayos_base::metric::Usage;
+use rayos_base::time::Instant;
+use rayos_http::{Posted, Url};
 
 counters! {
     /// What has happened to alerts since boot.

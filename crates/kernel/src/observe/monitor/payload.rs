@@ -4,12 +4,12 @@
 
 use super::series::Change;
 use super::webhook::Notice;
-use crate::base::digest::{Hex, sha256};
-use crate::base::fixed::Text;
-use crate::base::json::Quoted;
-use crate::base::time::Instant;
-use crate::base::wall_clock::WallClock;
 use core::fmt::{self, Display, Write};
+use rayos_base::digest::{Hex, sha256};
+use rayos_base::fixed::Text;
+use rayos_base::json::Quoted;
+use rayos_base::time::Instant;
+use rayos_base::wall_clock::WallClock;
 
 /// What the format has for a time that nobody knows.
 const NO_TIME: &str = "0001-01-01T00:00:00Z";

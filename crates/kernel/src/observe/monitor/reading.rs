@@ -2,11 +2,11 @@
 //!
 //! A counter that is smaller than before has started anew: all of it has come since then.
 
-use crate::base::alert_rule::{Bound, Scale};
-use crate::base::measurement::{Measurement, Value};
-use crate::base::time::{Duration, Instant};
-use crate::base::unit::Unit;
+use crate::config::alert_rule::{Bound, Scale};
 use core::fmt;
+use rayos_base::measurement::{Measurement, Value};
+use rayos_base::time::{Duration, Instant};
+use rayos_base::unit::Unit;
 
 /// A measurement as it was handed out.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

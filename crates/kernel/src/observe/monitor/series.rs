@@ -1,9 +1,9 @@
 //! One measurement under one rule: calm, pending or firing.
 
 use super::reading::{Look, Reading, Taken};
-use crate::base::alert_rule::{Bound, Condition, Rule, Scale, Severity};
-use crate::base::fixed::Text;
-use crate::base::time::Instant;
+use crate::config::alert_rule::{Bound, Condition, Rule, Scale, Severity};
+use rayos_base::fixed::Text;
+use rayos_base::time::Instant;
 
 /// Such as `disk=0`; empty where there is only one.
 pub type Labels = Text<48>;

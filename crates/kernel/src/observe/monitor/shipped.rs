@@ -1,6 +1,6 @@
 //! Rules that every node has.
 
-use crate::base::alert_rule::Rule;
+use crate::config::alert_rule::Rule;
 
 /// `docs/alerts.md` explains them.
 const RULES: [&str; 19] = [

@@ -4,14 +4,14 @@ use super::fit::Known;
 use super::memory::LOG;
 use super::watcher::Origin;
 use super::{Monitor, OWN, commands, shipped};
-use crate::base::alert_rule::{Rule, Severity};
-use crate::base::log::Level;
-use crate::base::measurement::{Measurement, Value, Visit};
-use crate::base::metric::Usage;
-use crate::base::time::Instant;
-use crate::net::http::Url;
+use crate::config::alert_rule::{Rule, Severity};
 use crate::subsystem::{Around, Entry, Subsystem};
 use alloc::boxed::Box;
+use rayos_base::log::Level;
+use rayos_base::measurement::{Measurement, Value, Visit};
+use rayos_base::metric::Usage;
+use rayos_base::time::Instant;
+use rayos_http::Url;
 
 pub const ENTRY: Entry = Entry {
     commands: &[commands::ROWS],
@@ -33,7 +33,7 @@ fn new(around: &mut Around) -> Box<dyn Subsystem> {
         .chain(set)
     {
         let added = monitor.add(around, rule, origin);
-        crate::invariant!(added.is_ok(), "no room for the first rules");
+        invariant!(added.is_ok(), "no room for the first rules");
     }
     match config.webhook.as_deref().map(Url::parse) {
         Some(Ok(url)) => monitor.outlets.set_url(Some(url)),

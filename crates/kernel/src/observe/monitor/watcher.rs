@@ -9,12 +9,12 @@
 use super::reading::{Look, Reading, Taken};
 use super::series::{Change, Firing, Labels, Phase, Series, says_something};
 use super::{ALERT_RULES_MAX, ALERT_SERIES_MAX};
-use crate::base::alert_rule::{Condition, Rule, RuleName, Scale, Severity};
-use crate::base::fixed::{Full, Table};
-use crate::base::measurement::Measurement;
-use crate::base::metric::Usage;
-use crate::base::time::{Duration, Instant};
+use crate::config::alert_rule::{Condition, Rule, RuleName, Scale, Severity};
 use core::fmt::{self, Write};
+use rayos_base::fixed::{Full, Table};
+use rayos_base::measurement::Measurement;
+use rayos_base::metric::Usage;
+use rayos_base::time::{Duration, Instant};
 
 pub const LOOK_EVERY: Duration = Duration::from_secs(5);
 /// After such a time without a look, nobody knows what has been.

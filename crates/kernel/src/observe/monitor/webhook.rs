@@ -7,11 +7,11 @@
 
 use super::ALERT_NOTICES_MAX;
 use super::watcher::Event;
-use crate::base::alert_rule::Rule;
-use crate::base::fixed::Table;
-use crate::base::metric::Usage;
-use crate::base::time::Instant;
-use crate::outbound::courier::{Courier, Fate};
+use crate::clients::courier::{Courier, Fate};
+use crate::config::alert_rule::Rule;
+use rayos_base::fixed::Table;
+use rayos_base::metric::Usage;
+use rayos_base::time::Instant;
 
 /// An event that is to be posted, with the rule as it was then.
 pub struct Notice {

@@ -8,25 +8,25 @@
 //! per tick.
 
 use super::level::Level;
-use crate::base::capability::{Capability, CapabilitySet, Grants};
-use crate::base::fixed::Vec;
-use crate::base::measurement::{Measurement, Value as Measured};
-use crate::base::report::{Report, Value};
-use crate::base::span::{Context, Kind as SpanKind, Spans};
-use crate::base::subject::Subject;
-use crate::base::time::{Duration, Instant};
-use crate::limits::{BENCH_SAMPLES, POLICY_RULES_MAX};
-use crate::mesh::gateway::registry::Registry;
-use crate::mesh::gateway::workload as mesh;
-use crate::net::firewall::{Firewall, workload};
-use crate::net::packet::PacketFacts;
 use crate::observe::history::{HISTORY_SECONDS, Series as History};
 use crate::security::audit::{AuditTrail, Event, Kind, Verb as Did};
-use crate::security::policy::{Class, Object, Policy, Verb};
-use crate::subsystem::Reply;
 use alloc::boxed::Box;
 use core::hint::black_box;
 use ed25519_dalek::{Signature, Signer, SigningKey};
+use rayos_base::capability::{Capability, CapabilitySet, Grants};
+use rayos_base::fixed::Vec;
+use rayos_base::limits::{BENCH_SAMPLES, POLICY_RULES_MAX};
+use rayos_base::measurement::{Measurement, Value as Measured};
+use rayos_base::oneshot::Reply;
+use rayos_base::report::{Report, Value};
+use rayos_base::span::{Context, Kind as SpanKind, Spans};
+use rayos_base::subject::Subject;
+use rayos_base::time::{Duration, Instant};
+use rayos_firewall::{Firewall, workload};
+use rayos_policy::{Class, Object, Policy, Verb};
+use rayos_proxy::gateway::registry::Registry;
+use rayos_proxy::gateway::workload as mesh;
+use rayos_socket::packet::PacketFacts;
 
 /// The measured operations, in order.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -320,7 +320,7 @@ impl Tables {
                 for _ in 0..count {
                     let subject = black_box(SUBJECTS[0]);
                     let decision = self.policy.check(subject, Verb::Connect, &object);
-                    crate::invariant!(
+                    invariant!(
                         decision.rule == Some(POLICY_RULES_MAX - 1),
                         "the last rule was not the one that decided"
                     );
@@ -329,7 +329,7 @@ impl Tables {
             Series::MeshLookup => {
                 for number in 0..count {
                     let is_found = mesh::look_up(&mut self.mesh, now, number.into());
-                    crate::invariant!(is_found, "a full mesh has no instance for a request");
+                    invariant!(is_found, "a full mesh has no instance for a request");
                 }
             }
             Series::Span => {
@@ -355,7 +355,7 @@ impl Tables {
                 let is_valid = key
                     .verify_strict(SAMPLED, black_box(&self.signature))
                     .is_ok();
-                crate::invariant!(is_valid, "a signature of this key does not count");
+                invariant!(is_valid, "a signature of this key does not count");
             }
         }
     }

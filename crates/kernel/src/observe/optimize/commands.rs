@@ -3,12 +3,12 @@
 use super::Optimizer;
 use super::bench::{self, percentile};
 use super::level::Level;
-use crate::base::capability::{Capability, EventKind};
-use crate::base::report::{Report, Value};
-use crate::base::subject::Subject;
 use crate::net::network::Network;
 use crate::subsystem::*;
 use alloc::vec::Vec;
+use rayos_base::capability::{Capability, EventKind};
+use rayos_base::report::{Report, Value};
+use rayos_base::subject::Subject;
 
 const LEVEL: Word = Word::Number {
     least: 0,

@@ -1,6 +1,6 @@
 //! Levels: how much processor time the kernel spends for speed.
 
-use crate::base::time::Duration;
+use rayos_base::time::Duration;
 
 /// Each does what those before it do, and more.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]

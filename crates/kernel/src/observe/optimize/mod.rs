@@ -6,12 +6,12 @@ mod level;
 
 pub use bench::Results;
 
-use crate::base::time::Instant;
 use crate::net::network::Network;
 use crate::subsystem::{Around, Entry, Subsystem};
 use alloc::boxed::Box;
 use bench::Bench;
 use level::Level;
+use rayos_base::time::Instant;
 
 pub const ENTRY: Entry = Entry {
     commands: &[commands::ROWS],

@@ -6,15 +6,15 @@ use super::pprof::{Digits, encode};
 use super::rule::{self, Rule};
 use super::waits;
 use super::{Profile, Profiles, RATE};
-use crate::base::profiler::Profiler;
-use crate::base::quantity::parse_span;
-use crate::base::report::{Report, Value};
-use crate::base::time::Duration;
 use crate::subsystem::*;
 use alloc::boxed::Box;
 use alloc::rc::Rc;
 use alloc::vec::Vec;
 use core::cmp::Reverse;
+use rayos_base::profiler::Profiler;
+use rayos_base::quantity::parse_span;
+use rayos_base::report::{Report, Value};
+use rayos_base::time::Duration;
 
 const PROFILE: Argument = optional("PROFILE", NUMBER);
 const NUMBER: Word = Word::Number {

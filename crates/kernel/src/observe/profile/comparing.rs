@@ -71,7 +71,7 @@ fn difference(function: u32, (before, after): (u32, u32), samples: (u32, u32)) -
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::prng::Prng;
+    use rayos_base::prng::Prng;
 
     /// Samples of functions that take so many shares of the time.
     fn drawn(prng: &mut Prng, shares: &[u64], samples: u32) -> CallTree {

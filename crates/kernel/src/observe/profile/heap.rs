@@ -3,13 +3,13 @@
 use super::commands::{SPOTS_SHOWN, profiler};
 use super::names::Names;
 use super::waits::allocates_for_others;
-use crate::base::report::Report;
-use crate::memory::control::{HeapError, Site, control};
 use crate::subsystem::*;
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
+use rayos_base::report::Report;
+use rayos_platform::memory::control::{HeapError, Site, control};
 
 const UNCHECKED: &str = "the heap is not checked; boot with heap-debug=check";
 

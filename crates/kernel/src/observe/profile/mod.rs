@@ -13,15 +13,15 @@ mod waits;
 
 pub use rule::Rule;
 
-use crate::base::metric::Usage;
-use crate::base::profiler::Profiler;
-use crate::base::time::{Duration, Instant};
-use crate::limits::SAMPLE_FRAMES_MAX;
 use crate::subsystem::{Around, Entry, Subsystem};
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::rc::Rc;
 use names::Names;
+use rayos_base::limits::SAMPLE_FRAMES_MAX;
+use rayos_base::metric::Usage;
+use rayos_base::profiler::Profiler;
+use rayos_base::time::{Duration, Instant};
 use tree::{CallTree, Node};
 
 limits! {

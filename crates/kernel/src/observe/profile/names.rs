@@ -1,12 +1,12 @@
 //! Names of functions, and the lines that flame graphs are drawn from.
 
 use super::Profile;
-use crate::base::profiler::address_of;
-use crate::base::report::LaterLines;
-use crate::base::symbols::Symbols;
 use alloc::rc::Rc;
 use alloc::vec::Vec;
 use core::fmt::{self, Write};
+use rayos_base::profiler::address_of;
+use rayos_base::report::LaterLines;
+use rayos_base::symbols::Symbols;
 
 /// The symbols of the kernel, if it was built with them.
 #[derive(Clone, Copy)]

@@ -4,14 +4,14 @@
 
 use super::Profile;
 use super::names::Names;
-use crate::base::crc32::crc32;
-use crate::base::fixed::Full;
-use crate::base::protobuf::Writer;
-use crate::base::report::LaterLines;
-use crate::base::wall_time::WallTime;
+use crate::observe::protobuf::Writer;
 use alloc::format;
 use alloc::vec::Vec;
 use core::fmt;
+use rayos_base::crc32::crc32;
+use rayos_base::fixed::Full;
+use rayos_base::report::LaterLines;
+use rayos_base::wall_time::WallTime;
 
 /// Field numbers of the message `Profile`.
 mod field {
@@ -96,7 +96,7 @@ fn write(
         })?;
         out.message(field::LOCATION, |out| {
             out.uint(1, number)?;
-            out.uint(3, crate::base::profiler::address_of(spot.function))?;
+            out.uint(3, rayos_base::profiler::address_of(spot.function))?;
             out.message(4, |out| {
                 out.uint(1, number)?;
                 out.uint(2, line.into())
@@ -151,8 +151,8 @@ impl LaterLines for Digits {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::time::{Duration, Instant};
     use crate::observe::profile::tree::CallTree;
+    use rayos_base::time::{Duration, Instant};
 
     fn profile(samples: &[&[u32]]) -> Profile {
         let mut tree = CallTree::default();

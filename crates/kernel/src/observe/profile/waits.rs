@@ -4,17 +4,15 @@ use super::Profiles;
 use super::commands::{SPOTS_SHOWN, profiler, ratio};
 use super::names::Names;
 use super::tree::CallTree;
-use crate::base::report::Report;
-use crate::base::time::Duration;
 use crate::subsystem::*;
 use alloc::collections::BTreeMap;
 use alloc::string::ToString;
 use alloc::vec::Vec;
 use core::cmp::Reverse;
 use core::panic::Location;
+use rayos_base::report::Report;
+use rayos_base::time::Duration;
 
-/// Sources of the kernel are named as in its folder.
-const FOLDER: &str = "crates/kernel/src/";
 const KIB: u64 = 1024;
 /// Functions that allocate for others.
 const ALLOCATING: [&str; 7] = [
@@ -23,8 +21,8 @@ const ALLOCATING: [&str; 7] = [
     "__rust",
     "core::",
     "<core::",
-    "rayos_kernel::memory::heap",
-    "<rayos_kernel::memory::heap",
+    "rayos_platform::memory::heap",
+    "<rayos_platform::memory::heap",
 ];
 
 pub fn allocates_for_others(names: Names, frame: u32) -> bool {
@@ -48,7 +46,10 @@ pub fn locks(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), F
 
 fn shown_place(place: &'static Location<'static>) -> (&'static str, u32) {
     let file = place.file();
-    (file.strip_prefix(FOLDER).unwrap_or(file), place.line())
+    let short = file
+        .strip_prefix("crates/kernel/src/")
+        .or(file.strip_prefix("crates/"));
+    (short.unwrap_or(file), place.line())
 }
 
 pub fn threads_and_jobs(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {

@@ -2,24 +2,24 @@
 
 use super::signs::{Response, Sign};
 use super::{THREAT_ACTIONS_MAX, Threats};
-use crate::base::evidence::{Suspect, ThreatMode};
-use crate::base::machine::PowerAction;
-use crate::base::subject::Subject;
-use crate::base::time::{Duration, Instant};
-use crate::base::token_bucket::TokenBucket;
 use crate::cluster::Cluster;
-use crate::cluster::transport::PeerState;
-use crate::net::firewall::network_of;
 use crate::net::network::Network;
 use crate::security::Security;
 use crate::security::audit::{Event, Kind, Level, Verb};
 use crate::subsystem::Around;
 use crate::workloads::containers::Containers;
-use crate::workloads::guests::Guests;
+use crate::workloads::vm::Guests;
 use alloc::string::ToString;
 use alloc::vec::Vec;
 use core::fmt;
 use core::net::IpAddr;
+use rayos_base::evidence::{Suspect, ThreatMode};
+use rayos_base::machine::PowerAction;
+use rayos_base::subject::Subject;
+use rayos_base::time::{Duration, Instant};
+use rayos_base::token_bucket::TokenBucket;
+use rayos_peer::PeerState;
+use rayos_socket::address::network_of;
 
 /// Addresses change hands, and a mistake about one must end by itself.
 const HELD_FOR: Duration = Duration::from_secs(600);

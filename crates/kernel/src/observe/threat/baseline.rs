@@ -6,7 +6,7 @@
 //! Invariant: after the time of learning, the baseline rises slowly and only while nothing is in excess, so an attacker
 //! cannot teach it quickly.
 
-use crate::base::time::Duration;
+use rayos_base::time::Duration;
 
 /// Levels are kept in 1/65536 of their unit.
 const FRACTION_BITS: u32 = 16;

@@ -3,15 +3,15 @@
 use super::Threats;
 use super::actions::Request;
 use super::signs::{CATEGORIES, Response, Test};
-use crate::base::evidence::{Suspect, ThreatMode};
-use crate::base::report::Report;
-use crate::base::subject::Subject;
-use crate::net::firewall::network_of;
 use crate::net::network::Network;
 use crate::subsystem::*;
 use crate::workloads::name;
 use alloc::format;
 use alloc::vec::Vec;
+use rayos_base::evidence::{Suspect, ThreatMode};
+use rayos_base::report::Report;
+use rayos_base::subject::Subject;
+use rayos_socket::address::network_of;
 
 const TARGET: Argument = required("TARGET", Word::Text);
 const RESPONSE: Argument = required("RESPONSE", Word::Keyword(&Response::NAMES));

@@ -18,18 +18,18 @@ use self::actions::{Action, Request};
 use self::sampling::{PERIOD, Watch};
 use self::signs::Test;
 use self::tally::{Attempt, THREAT_TALLIES_MAX, Tallies};
-use crate::base::evidence::{self, Deed, EVIDENCE_MAX, Evidence, Suspect, ThreatMode};
-use crate::base::log::Level;
-use crate::base::measurement::Visit;
-use crate::base::metric::Usage;
-use crate::base::subject::Subject;
-use crate::base::time::{Duration, Instant};
-use crate::base::token_bucket::TokenBucket;
 use crate::subsystem::{Around, Entry, Subsystem};
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use core::net::IpAddr;
+use rayos_base::evidence::{self, Deed, EVIDENCE_MAX, Evidence, Suspect, ThreatMode};
+use rayos_base::log::Level;
+use rayos_base::measurement::Visit;
+use rayos_base::metric::Usage;
+use rayos_base::subject::Subject;
+use rayos_base::time::{Duration, Instant};
+use rayos_base::token_bucket::TokenBucket;
 
 limits! {
     /// Threats and responses that `threat events` shows; the audit trail has older ones.

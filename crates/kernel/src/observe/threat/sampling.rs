@@ -4,15 +4,15 @@ use super::Threats;
 use super::baseline::Baseline;
 use super::signs::{HOARDING_FLOOR, Sign, Test};
 use super::tally::Attempt;
-use crate::base::digest::Digest;
-use crate::base::evidence::Suspect;
-use crate::base::time::{Duration, Instant};
 use crate::net::network::Network;
 use crate::security::Security;
 use crate::subsystem::Around;
 use crate::workloads::containers::Containers;
-use crate::workloads::guests::Guests;
+use crate::workloads::vm::Guests;
 use alloc::vec::Vec;
+use rayos_base::digest::Digest;
+use rayos_base::evidence::Suspect;
+use rayos_base::time::{Duration, Instant};
 
 pub const PERIOD: Duration = Duration::from_secs(1);
 

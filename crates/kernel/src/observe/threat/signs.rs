@@ -4,7 +4,7 @@
 
 use super::baseline::Allowance;
 use super::tally::Tolerance;
-use crate::base::time::Duration;
+use rayos_base::time::Duration;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Response {

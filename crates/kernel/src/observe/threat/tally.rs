@@ -4,9 +4,9 @@
 //! somebody who keeps trying.
 
 use super::signs::Sign;
-use crate::base::evidence::Suspect;
-use crate::base::time::{Duration, Instant};
 use alloc::vec::Vec;
+use rayos_base::evidence::Suspect;
+use rayos_base::time::{Duration, Instant};
 
 limits! {
     /// Suspects whose mistakes are counted; as many again for packets, whose sources can be forged.

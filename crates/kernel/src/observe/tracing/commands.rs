@@ -1,12 +1,12 @@
 //! `trace`: requests, and where their time went.
 
 use super::drawing::draw;
-use crate::base::report::Report;
-use crate::base::span::{SPANS_KEPT_MAX, Spans, TraceId, Value as Attribute};
-use crate::base::time::Duration;
-use crate::base::wall_time::WallTime;
 use crate::cluster::Cluster;
 use crate::subsystem::*;
+use rayos_base::report::Report;
+use rayos_base::span::{SPANS_KEPT_MAX, Spans, TraceId, Value as Attribute};
+use rayos_base::time::Duration;
+use rayos_base::wall_time::WallTime;
 
 const REQUESTS: Argument = optional(
     "COUNT",

@@ -1,14 +1,14 @@
 //! A trace as people read it, and as programs draw it.
 
 use super::tree::{Placed, arrange};
-use crate::base::fixed::Text;
-use crate::base::report::{Report, Value};
-use crate::base::span::TraceId;
-use crate::base::time::Duration;
 use crate::cluster::traces::{Gathered, Known};
 use alloc::collections::BTreeSet;
 use alloc::string::String;
 use core::fmt::{self, Write};
+use rayos_base::fixed::Text;
+use rayos_base::report::{Report, Value};
+use rayos_base::span::TraceId;
+use rayos_base::time::Duration;
 
 /// Signs of the line on which all bars lie.
 const WIDTH: u64 = 32;

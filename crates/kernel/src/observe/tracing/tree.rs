@@ -3,12 +3,12 @@
 //! Clocks of different nodes count from different boots. What a node did for another one lies in the middle of the time
 //! in which that one waited, so that both ways take the same; all else that it did keeps its distance to that.
 
-use crate::base::span::SpanId;
-use crate::base::time::{Duration, Instant};
 use crate::cluster::traces::Known;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::cmp::Reverse;
+use rayos_base::span::SpanId;
+use rayos_base::time::{Duration, Instant};
 
 /// A span with its place in the trace.
 pub struct Placed<'a> {
@@ -102,7 +102,7 @@ fn length(span: &Known) -> i128 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::span::Kind;
+    use rayos_base::span::Kind;
 
     fn id(number: u8) -> Option<SpanId> {
         SpanId::new([0, 0, 0, 0, 0, 0, 0, number])

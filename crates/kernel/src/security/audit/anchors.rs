@@ -4,11 +4,11 @@
 //! Invariants: one anchor is pending at a time; one that gets no answer counts as failed.
 
 use super::entry::Link;
-use crate::base::digest::Digest;
-use crate::base::fixed::Ring;
-use crate::base::metric::Usage;
-use crate::base::time::{Duration, Instant};
-use crate::limits::{AUDIT_ANCHORS_MAX, AUDIT_ENTRIES_MAX};
+use rayos_base::digest::Digest;
+use rayos_base::fixed::Ring;
+use rayos_base::limits::{AUDIT_ANCHORS_MAX, AUDIT_ENTRIES_MAX};
+use rayos_base::metric::Usage;
+use rayos_base::time::{Duration, Instant};
 
 /// An anchor is due after this many entries: half of the ring, so that no entry leaves it
 /// unanchored.

@@ -8,13 +8,13 @@
 use super::AuditTrail;
 use super::event::Event;
 use super::words::{Kind, Level, Outcome, Verb};
-use crate::base::fixed::Vec;
-use crate::base::subject::Subject;
-use crate::base::time::Instant;
-use crate::drivers::handlers::Measure;
-use crate::drivers::handlers::{AuditEvent, AuditRecord, DENIALS_MERGED_WITHIN, DeviceHandlers};
-use crate::limits::DEVICE_AUDIT_MAX;
+use crate::handlers::Measure;
+use crate::handlers::{AuditEvent, AuditRecord, DENIALS_MERGED_WITHIN, DeviceHandlers};
 use core::fmt;
+use rayos_base::fixed::Vec;
+use rayos_base::limits::DEVICE_AUDIT_MAX;
+use rayos_base::subject::Subject;
+use rayos_base::time::Instant;
 
 /// How far the records of the device handlers have been copied.
 #[derive(Default)]

@@ -2,9 +2,9 @@
 
 use super::entry::{Entry, Link};
 use super::verify::{Kept, Linked};
-use crate::base::digest::Digest;
-use crate::limits::AUDIT_ENTRIES_MAX;
 use alloc::collections::VecDeque;
+use rayos_base::digest::Digest;
+use rayos_base::limits::AUDIT_ENTRIES_MAX;
 
 #[derive(Clone, Copy, Debug)]
 pub struct Sealed {
@@ -38,7 +38,7 @@ impl Chain {
 
     /// Replaces the genesis hash while the chain is empty.
     pub fn begin(&mut self, boot: &[u8]) {
-        crate::invariant!(self.head.entries == 0, "a chain with entries begins anew");
+        invariant!(self.head.entries == 0, "a chain with entries begins anew");
         self.base = Link::genesis(boot);
         self.head = self.base;
     }

@@ -2,12 +2,12 @@
 
 use super::short::Short;
 use super::words::{Kind, Level, Outcome, Verb};
-use crate::base::digest::{Digest, sha256};
-use crate::base::fixed::{Text, Vec};
-use crate::base::subject::Subject;
-use crate::base::time::Instant;
-use crate::limits::{AUDIT_OBJECT_MAX, AUDIT_TEXT_MAX};
 use core::fmt::Write;
+use rayos_base::digest::{Digest, sha256};
+use rayos_base::fixed::{Text, Vec};
+use rayos_base::limits::{AUDIT_OBJECT_MAX, AUDIT_TEXT_MAX};
+use rayos_base::subject::Subject;
+use rayos_base::time::Instant;
 
 pub type Object = Short<AUDIT_OBJECT_MAX>;
 pub type Sentence = Short<AUDIT_TEXT_MAX>;
@@ -65,7 +65,7 @@ impl Entry {
         let mut bytes = Encoding::new();
         let mut put = |part: &[u8]| {
             let kept = bytes.extend_from_slice(part);
-            crate::invariant!(kept.is_ok(), "an entry is longer than planned");
+            invariant!(kept.is_ok(), "an entry is longer than planned");
         };
         put(&self.number.to_le_bytes());
         put(&self.at.as_nanos().to_le_bytes());

@@ -5,11 +5,11 @@ use super::entry::{Object, Sentence};
 use super::kept::{Past, Point};
 use super::verify::Finding;
 use super::words::{Kind, Level, Outcome, Verb};
-use crate::base::fixed::Text;
-use crate::base::subject::Subject;
-use crate::base::token::{is_told_in, redacted};
-use crate::limits::{AUDIT_TEXT_MAX, LINE_MAX};
 use core::fmt;
+use rayos_base::fixed::Text;
+use rayos_base::limits::{AUDIT_TEXT_MAX, LINE_MAX};
+use rayos_base::subject::Subject;
+use rayos_base::token::{is_told_in, redacted};
 
 /// An entry without its number, time and hash. It contains no secrets.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -6,8 +6,8 @@
 
 use super::chain::{Chain, Sealed};
 use super::entry::Link;
-use crate::base::digest::{Digest, Hex};
 use core::fmt::{self, Write};
+use rayos_base::digest::{Digest, Hex};
 
 pub struct BaseLine(pub Link);
 

@@ -2,10 +2,10 @@
 
 use super::entry::Entry;
 use super::words::{Kind, Level, Outcome, Verb};
-use crate::base::quantity::parse_span;
-use crate::base::subject::Subject;
-use crate::base::time::{Duration, Instant};
 use core::fmt;
+use rayos_base::quantity::parse_span;
+use rayos_base::subject::Subject;
+use rayos_base::time::{Duration, Instant};
 
 /// An entry matches when all given clauses match.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]

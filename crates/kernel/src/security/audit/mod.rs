@@ -40,11 +40,11 @@ pub use verification::{LIMIT as VERIFY_LIMIT, VERIFY_PERIOD, Verification, Verif
 pub use verify::{Check, Finding, Kept, Linked, verify};
 pub use words::{Kind, Level, Outcome, Verb};
 
-use crate::base::metric::Usage;
-use crate::base::time::Instant;
-use crate::drivers::handlers::DeviceHandlers;
-use crate::limits::AUDIT_ENTRIES_MAX;
+use crate::handlers::DeviceHandlers;
 use bridge::DeviceCursor;
+use rayos_base::limits::AUDIT_ENTRIES_MAX;
+use rayos_base::metric::Usage;
+use rayos_base::time::Instant;
 use repeats::Repeats;
 
 /// Changes that commands can request.

@@ -6,10 +6,10 @@
 
 use super::event::Event;
 use super::words::Outcome;
-use crate::base::fixed::Table;
-use crate::base::metric::Usage;
-use crate::base::time::{Duration, Instant};
-use crate::limits::AUDIT_REPEATS_MAX;
+use rayos_base::fixed::Table;
+use rayos_base::limits::AUDIT_REPEATS_MAX;
+use rayos_base::metric::Usage;
+use rayos_base::time::{Duration, Instant};
 
 /// Identical refusals within this time are merged.
 pub const MERGE_WITHIN: Duration = Duration::from_secs(1);

@@ -3,7 +3,7 @@
 use super::AuditTrail;
 use super::chain::Sealed;
 use super::entry::{Entry, Sentence};
-use crate::limits::AUDIT_ENTRIES_MAX;
+use rayos_base::limits::AUDIT_ENTRIES_MAX;
 
 /// The ways to corrupt an entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -5,11 +5,11 @@
 
 use super::AuditTrail;
 use super::verify::{Check, Finding};
-use crate::base::digest::Hex;
-use crate::base::report::Report;
-use crate::base::time::{Duration, Instant};
-use crate::subsystem::Reply;
 use alloc::vec::Vec;
+use rayos_base::digest::Hex;
+use rayos_base::oneshot::Reply;
+use rayos_base::report::Report;
+use rayos_base::time::{Duration, Instant};
 
 /// Entries per slice; the whole ring takes 128 ticks.
 const SLICE_ENTRIES: usize = 64;

@@ -4,8 +4,8 @@
 //! because nothing after that can be trusted.
 
 use super::entry::{Entry, Link};
-use crate::base::digest::Digest;
 use core::fmt;
+use rayos_base::digest::Digest;
 
 /// A chain to verify: in memory, or in an export.
 pub trait Kept {

@@ -1,14 +1,14 @@
 //! `audit`: searches, verifies and exports the audit trail.
 
-use crate::base::digest::Hex;
-use crate::base::fixed::Vec;
-use crate::base::report::Report;
-use crate::base::report::Value;
-use crate::limits::REPORT_TEXT_BYTES;
 use crate::security::Security;
 use crate::security::audit::FILTERS_OFFERED;
 use crate::security::audit::{Change, Entry, Filter, Sealed};
 use crate::subsystem::*;
+use rayos_base::digest::Hex;
+use rayos_base::fixed::Vec;
+use rayos_base::limits::REPORT_TEXT_BYTES;
+use rayos_base::report::Report;
+use rayos_base::report::Value;
 
 const COUNT: Word = Word::Number {
     least: 1,

@@ -1,15 +1,15 @@
 //! `cap`: shows, grants, delegates and revokes capabilities.
 
 use super::cap_words::{read_capabilities, read_order, read_subject};
-use crate::base::capability::{
+use crate::security::Security;
+use crate::subsystem::*;
+use rayos_base::capability::{
     Asked, Basis, Capability, CapabilitySet, Change, EventKind, GrantError, Grants, Order, Right,
 };
-use crate::base::fixed::Text;
-use crate::base::report::Report;
-use crate::base::report::Value;
-use crate::security::Security;
-use crate::security::policy::Policy;
-use crate::subsystem::*;
+use rayos_base::fixed::Text;
+use rayos_base::report::Report;
+use rayos_base::report::Value;
+use rayos_policy::Policy;
 
 const COUNT: Word = Word::Number {
     least: 1,

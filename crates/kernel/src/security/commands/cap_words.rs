@@ -1,12 +1,12 @@
 //! Parses the arguments of `cap`: subjects, capabilities, constraints.
 
-use crate::base::capability::{Capability, CapabilitySet, Constraints, Order, PortRange};
-use crate::base::quantity::{Quantity, parse_span};
-use crate::base::subject::Subject;
-use crate::base::time::Duration;
-use crate::base::unit::Unit;
 use crate::subsystem::*;
 use core::num::{NonZeroU32, NonZeroU64};
+use rayos_base::capability::{Capability, CapabilitySet, Constraints, Order, PortRange};
+use rayos_base::quantity::{Quantity, parse_span};
+use rayos_base::subject::Subject;
+use rayos_base::time::Duration;
+use rayos_base::unit::Unit;
 
 type Read<T> = Result<T, Failure>;
 

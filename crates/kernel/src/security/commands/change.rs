@@ -1,17 +1,17 @@
 //! `security rule`, `label`, `context`, `transition`: change the policy.
 
 use super::check::{malformed, read_object};
-use crate::base::capability::{Capability, CapabilitySet};
-use crate::base::report::Report;
-use crate::limits::POLICY_RULES_MAX;
 use crate::security::Security;
-use crate::security::policy::words::offer_next;
-use crate::security::policy::words::parse_rule;
-use crate::security::policy::{
+use crate::subsystem::*;
+use rayos_base::capability::{Capability, CapabilitySet};
+use rayos_base::limits::POLICY_RULES_MAX;
+use rayos_base::report::Report;
+use rayos_policy::words::offer_next;
+use rayos_policy::words::parse_rule;
+use rayos_policy::{
     CapabilityBits, Change, Label, Level, Mode, Name, NewContext, Owner, PolicyError, WordError,
     is_context_name, shown,
 };
-use crate::subsystem::*;
 
 const CAPABILITY: Word = Word::Keyword(&Capability::NAMES);
 const ID: Word = Word::Number {

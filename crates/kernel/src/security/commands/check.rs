@@ -1,15 +1,15 @@
 //! `security check`: whether the policy allows an access, and why.
 
-use crate::base::fixed::Text;
-use crate::base::report::Report;
-use crate::base::report::Value;
-use crate::base::subject::Subject;
 use crate::security::Security;
-use crate::security::policy::{
+use crate::subsystem::*;
+use rayos_base::fixed::Text;
+use rayos_base::report::Report;
+use rayos_base::report::Value;
+use rayos_base::subject::Subject;
+use rayos_policy::{
     Context, ContextId, Explanation, Mode, Object, ObjectName, Policy, Reason, Verb, WordError,
     shown,
 };
-use crate::subsystem::*;
 
 const VERB: Word = Word::Keyword(&Verb::NAMES);
 

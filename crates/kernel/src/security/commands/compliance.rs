@@ -1,10 +1,10 @@
 //! `audit compliance`: the requirements, their state, and violations.
 
-use crate::base::report::Report;
-use crate::base::report::Value;
 use crate::security::Security;
 use crate::security::audit::compliance::{Row, Standing};
 use crate::subsystem::*;
+use rayos_base::report::Report;
+use rayos_base::report::Value;
 
 pub const ROWS: Rows = &[more(
     "audit",

@@ -1,13 +1,13 @@
 //! `security`: shows the security policy.
 
-use crate::base::digest::Hex;
-use crate::base::fixed::Text;
-use crate::base::report::Report;
-use crate::base::report::Value;
-use crate::base::subject::Subject;
 use crate::security::Security;
-use crate::security::policy::{Class, ContextId, Effect, Label, Policy, Stage, Table};
 use crate::subsystem::*;
+use rayos_base::digest::Hex;
+use rayos_base::fixed::Text;
+use rayos_base::report::Report;
+use rayos_base::report::Value;
+use rayos_base::subject::Subject;
+use rayos_policy::{Class, ContextId, Effect, Label, Policy, Stage, Table};
 
 pub const ROWS: Rows = &[command(
     Group::Security,

@@ -1,9 +1,9 @@
 //! `debug audit`: damages the trail, so that its verification is seen at work.
 
-use crate::base::report::Report;
 use crate::security::Security;
 use crate::security::audit::{Change, Tamper};
 use crate::subsystem::*;
+use rayos_base::report::Report;
 
 const NUMBER: Word = Word::Number {
     least: 0,

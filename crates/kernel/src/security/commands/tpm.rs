@@ -1,17 +1,17 @@
 //! `tpm`: shows the measured boot, and requests PCRs, quotes and NV records.
 
-use crate::base::digest::{Hex, parse_hex};
-use crate::base::hash::Algorithm;
-use crate::base::report::Report;
-use crate::base::report::Value;
-use crate::drivers::tpm::client::Nonce;
-use crate::drivers::tpm::codec::attest::NONCE_BYTES_MAX;
-use crate::limits::EVENT_LOG_BYTES_MAX;
 use crate::security::measured::boot::Root;
 use crate::security::measured::format::kind_name;
 use crate::security::measured::request::{self, TpmRequest};
 use crate::security::{Security, ask_tpm};
 use crate::subsystem::*;
+use rayos_base::digest::{Hex, parse_hex};
+use rayos_base::hash::Algorithm;
+use rayos_base::limits::EVENT_LOG_BYTES_MAX;
+use rayos_base::report::Report;
+use rayos_base::report::Value;
+use rayos_tpm::client::Nonce;
+use rayos_tpm::codec::attest::NONCE_BYTES_MAX;
 
 const OFFSET: Word = Word::Number {
     least: 0,

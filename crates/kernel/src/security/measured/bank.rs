@@ -1,8 +1,8 @@
 //! An emulated SHA-256 PCR bank, which behaves like a TPM's.
 
 use super::format::{Banks, EV_NO_ACTION, Event};
-use crate::base::digest::{DIGEST_BYTES, Digest, sha256};
-use crate::base::hash::Algorithm;
+use rayos_base::digest::{DIGEST_BYTES, Digest, sha256};
+use rayos_base::hash::Algorithm;
 
 /// PCRs of a PC Client TPM; the last eight are for debugging and dynamic launch.
 pub const PCRS: usize = 24;

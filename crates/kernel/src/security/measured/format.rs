@@ -5,8 +5,8 @@
 //! a digest for each algorithm. A log may come from firmware or a file, so nothing in it is
 //! trusted.
 
-use crate::base::fixed::Vec;
-use crate::base::hash::{Algorithm, DIGEST_BYTES_MAX};
+use rayos_base::fixed::Vec;
+use rayos_base::hash::{Algorithm, DIGEST_BYTES_MAX};
 
 /// Not extended into a PCR: information about the log itself.
 pub const EV_NO_ACTION: u32 = 3;

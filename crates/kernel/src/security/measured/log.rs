@@ -8,12 +8,12 @@
 use super::bank::Bank;
 use super::format::{self, Banks, Events, LogError};
 use super::measurement::{MeasureError, pcr};
-use crate::base::digest::{Digest, sha256};
-use crate::base::hash::Algorithm;
-use crate::base::heap::TryGrow;
-use crate::base::metric::Usage;
-use crate::limits::{EVENT_LOG_BYTES_MAX, FIRMWARE_LOG_BYTES_MAX, PCRS_SHOWN};
 use alloc::vec::Vec;
+use rayos_base::digest::{Digest, sha256};
+use rayos_base::hash::Algorithm;
+use rayos_base::heap::TryGrow;
+use rayos_base::limits::{EVENT_LOG_BYTES_MAX, FIRMWARE_LOG_BYTES_MAX, PCRS_SHOWN};
+use rayos_base::metric::Usage;
 
 const HEAP_OVER_LOG: usize = 16;
 

@@ -4,11 +4,11 @@
 
 use super::format::{EV_ACTION, EV_IPL, EV_SEPARATOR};
 use super::phase::Phase;
-use crate::base::boot_inputs::Measured;
-use crate::base::digest::{Digest, Hex};
-use crate::base::fixed::Text;
-use crate::base::subject::Subject;
 use core::fmt;
+use rayos_base::boot_inputs::Measured;
+use rayos_base::digest::{Digest, Hex};
+use rayos_base::fixed::Text;
+use rayos_base::subject::Subject;
 
 /// Bytes of event data; the longest text has a digest and a number.
 pub const DATA_BYTES_MAX: usize = 160;

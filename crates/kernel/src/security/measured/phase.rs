@@ -1,6 +1,6 @@
 //! The phases of the measured boot, in order.
 
-use crate::base::time::Instant;
+use rayos_base::time::Instant;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Phase {

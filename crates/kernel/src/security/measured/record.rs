@@ -3,10 +3,10 @@
 //! It survives reboots and changes of disks, so it reveals a machine that boots with a
 //! different or older policy.
 
-use crate::base::digest::{DIGEST_BYTES, Digest, sha256};
-use crate::drivers::tpm::client::{Answer, TpmError};
-use crate::limits::TPM_NV_BYTES;
 use core::fmt;
+use rayos_base::digest::{DIGEST_BYTES, Digest, sha256};
+use rayos_base::limits::TPM_NV_BYTES;
+use rayos_tpm::client::{Answer, TpmError};
 
 const MAGIC: &[u8; 8] = b"RAYOSPOL";
 const FORMAT: u32 = 1;

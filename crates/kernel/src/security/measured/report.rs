@@ -4,10 +4,10 @@ use super::boot::{MeasuredBoot, NOT_MEASURED, Root};
 use super::record::{Kept, Record};
 use super::request::{NV_INDEX, Request, TpmRequest};
 use super::verify::{Misfit, verify};
-use crate::base::digest::{Digest, Hex};
-use crate::base::report::Report;
-use crate::drivers::tpm::client::{Answer, QuoteReport};
-use crate::limits::PCRS_SHOWN;
+use rayos_base::digest::{Digest, Hex};
+use rayos_base::limits::PCRS_SHOWN;
+use rayos_base::report::Report;
+use rayos_tpm::client::{Answer, QuoteReport};
 
 /// The purpose of a PCR.
 pub const fn purpose(pcr: usize) -> &'static str {

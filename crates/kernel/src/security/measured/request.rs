@@ -4,14 +4,14 @@
 
 use super::boot::{MeasuredBoot, Root};
 use super::record::{Kept, Record};
-use crate::base::fixed::Vec;
-use crate::base::metric::Usage;
-use crate::base::report::Report;
-use crate::base::time::Duration;
-use crate::base::token::Secret;
-use crate::drivers::tpm::client::{Answer, Job, JobId, Nonce, TpmError};
-use crate::limits::{TPM_NV_BYTES, TPM_REQUESTS_MAX};
-use crate::subsystem::Reply;
+use rayos_base::fixed::Vec;
+use rayos_base::limits::{TPM_NV_BYTES, TPM_REQUESTS_MAX};
+use rayos_base::metric::Usage;
+use rayos_base::oneshot::Reply;
+use rayos_base::report::Report;
+use rayos_base::time::Duration;
+use rayos_base::token::Secret;
+use rayos_tpm::client::{Answer, Job, JobId, Nonce, TpmError};
 
 /// A quote can take long: TPMs are slow, and other requests may be ahead of it.
 pub const LIMIT: Duration = Duration::from_secs(60);

@@ -5,13 +5,13 @@ use super::boot::MeasuredBoot;
 use super::format::{self, Banks, EV_ACTION, EV_IPL, EV_NO_ACTION, EV_SEPARATOR, LogError};
 use super::log::{AdoptError, EventLog};
 use super::verify::{Misfit, verify};
-use crate::base::boot_inputs::{BootInputs, Measured};
-use crate::base::digest::{Digest, sha256};
-use crate::base::hash::Algorithm;
-use crate::base::prng::Prng;
-use crate::base::time::{Duration, Instant};
-use crate::limits::PCRS_SHOWN;
-use crate::security::policy::Policy;
+use rayos_base::boot_inputs::{BootInputs, Measured};
+use rayos_base::digest::{Digest, sha256};
+use rayos_base::hash::Algorithm;
+use rayos_base::limits::PCRS_SHOWN;
+use rayos_base::prng::Prng;
+use rayos_base::time::{Duration, Instant};
+use rayos_policy::Policy;
 use std::vec::Vec;
 
 /// A firmware log with SHA-1 and SHA-256 banks.

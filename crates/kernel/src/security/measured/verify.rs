@@ -3,9 +3,9 @@
 use super::bank::Bank;
 use super::format::{self, LogError};
 use super::log::EventLog;
-use crate::base::digest::{Digest, sha256};
-use crate::base::hash::Algorithm;
-use crate::limits::PCRS_SHOWN;
+use rayos_base::digest::{Digest, sha256};
+use rayos_base::hash::Algorithm;
+use rayos_base::limits::PCRS_SHOWN;
 
 /// A mismatch in the log, or between log and PCRs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

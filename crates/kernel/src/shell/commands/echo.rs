@@ -1,8 +1,8 @@
 //! `echo`: repeats its words.
 
-use crate::base::report::Report;
 use crate::subsystem::*;
 use core::fmt;
+use rayos_base::report::Report;
 
 pub const ROWS: Rows = &[command(
     Group::Shell,

@@ -1,12 +1,12 @@
 //! `help`: the commands as a person looks for them.
 
-use crate::base::report::Report;
 use crate::shell::catalog::{self, commands};
 use crate::shell::command_error::CommandError;
-use crate::shell::filter::FILTER_USAGE;
 use crate::shell::invocation::unknown_action;
 use crate::shell::suggest;
 use crate::subsystem::*;
+use rayos_base::report::Report;
+use rayos_editor::filter::FILTER_USAGE;
 
 pub const ROWS: Rows = &[command(
     Group::Shell,

@@ -1,8 +1,8 @@
 //! `clear`, `exit`, `history`, `pager`: what a session does itself.
 
-use crate::base::report::Report;
-use crate::shell::history::History;
 use crate::subsystem::*;
+use rayos_base::report::Report;
+use rayos_editor::history::History;
 
 pub const ROWS: Rows = &[
     command(

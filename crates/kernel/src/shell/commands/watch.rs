@@ -1,8 +1,8 @@
 //! `watch SECONDS COMMAND`: the parser takes it off what it stands before.
 
-use crate::base::report::Report;
 use crate::shell::command_error::CommandError;
 use crate::subsystem::*;
+use rayos_base::report::Report;
 
 pub const ROWS: Rows = &[command(
     Group::Shell,

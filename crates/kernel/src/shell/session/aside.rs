@@ -4,14 +4,14 @@
 
 use super::run::{Asking, Ran};
 use super::{CTRL_C, Progress, Session, State};
-use crate::base::report::Value;
-use crate::base::time::{Duration, Instant};
-use crate::limits::LINE_MAX;
 use crate::shell::catalog;
 use crate::storage::commands::files;
-use crate::storage::files::{Act, Wish};
 use crate::subsystem::{Around, Purpose, Wanted};
 use alloc::string::String;
+use rayos_base::limits::LINE_MAX;
+use rayos_base::report::Value;
+use rayos_base::time::{Duration, Instant};
+use rayos_fat::files::{Act, Wish};
 
 /// Whoever waits for a Tab wants to go on typing.
 const NAMES_WITHIN: Duration = Duration::from_secs(2);

@@ -1,14 +1,14 @@
 //! What may stand at the cursor: names and columns that fit.
 
 use super::aside::FileNames;
-use crate::base::report::Report;
-use crate::base::subject::Subject;
 use crate::shell::catalog;
-use crate::shell::editor::{Candidates, Complete};
 use crate::shell::invocation::{argument_at, resolve};
 use crate::subsystem::{Action, Around, LOOK, Run, Word};
 use alloc::string::String;
 use core::cell::RefCell;
+use rayos_base::report::Report;
+use rayos_base::subject::Subject;
+use rayos_editor::line::{Candidates, Complete};
 
 /// Lives for one key; the report is free while a line is being typed.
 pub struct Completing<'a> {

@@ -3,12 +3,12 @@
 use super::front::CLEAR_SCREEN;
 use super::run::Ran;
 use super::{Progress, Session, State};
-use crate::base::report::Value;
-use crate::base::time::Instant;
-use crate::shell::editor::Pen;
-use crate::shell::text_editor::{TextEditor, Wanted};
 use crate::subsystem::Around;
 use alloc::boxed::Box;
+use rayos_base::report::Value;
+use rayos_base::time::Instant;
+use rayos_editor::line::Pen;
+use rayos_editor::text_editor::{TextEditor, Wanted};
 
 /// A text that is edited, and the command to go on with behind it.
 pub struct Edit {

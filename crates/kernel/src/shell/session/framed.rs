@@ -3,9 +3,9 @@
 //! ENQ means ready for a line; the answer stands between STX and ETX, and one
 //! character behind ETX says whether every command of the line succeeded.
 
-use crate::base::fixed::Table;
-use crate::base::metric::Usage;
-use crate::limits::LINE_MAX;
+use rayos_base::fixed::Table;
+use rayos_base::limits::LINE_MAX;
+use rayos_base::metric::Usage;
 
 pub const READY: &[u8] = b"\x05";
 pub const ANSWER: &[u8] = b"\x02";

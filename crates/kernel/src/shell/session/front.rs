@@ -2,16 +2,16 @@
 
 use super::framed::{self, FramedLine};
 use super::output::Output;
-use crate::base::config::ShellMode;
-use crate::base::fixed::Vec;
-use crate::base::metric::Usage;
-use crate::base::time::Instant;
-use crate::limits::{HISTORY_MAX, LINE_MAX, PASTE_BYTES_MAX};
-use crate::shell::editor::{self, Complete, Event, LineEditor, STEP_OUTPUT_MAX, Size};
-use crate::shell::history::History;
-use crate::shell::keys::Key;
+use crate::config::ShellMode;
 use alloc::boxed::Box;
 use core::fmt;
+use rayos_base::fixed::Vec;
+use rayos_base::limits::{HISTORY_MAX, LINE_MAX, PASTE_BYTES_MAX};
+use rayos_base::metric::Usage;
+use rayos_base::time::Instant;
+use rayos_editor::history::History;
+use rayos_editor::keys::Key;
+use rayos_editor::line::{self, Complete, Event, LineEditor, STEP_OUTPUT_MAX, Size};
 
 pub const PROMPT: &str = "rayos> ";
 pub const CLEAR_SCREEN: &[u8] = b"\x1b[H\x1b[2J\x1b[3J";
@@ -35,21 +35,21 @@ pub enum Typed {
 }
 
 pub enum Refusal {
-    Typed(editor::Refusal),
+    Typed(line::Refusal),
     Framed(framed::LineError),
 }
 
 impl fmt::Display for Refusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Typed(editor::Refusal::TooLong) => {
+            Self::Typed(line::Refusal::TooLong) => {
                 write!(f, "line too long (at most {LINE_MAX} bytes)")
             }
-            Self::Typed(editor::Refusal::PasteTooLong) => write!(
+            Self::Typed(line::Refusal::PasteTooLong) => write!(
                 f,
                 "paste too long (at most {PASTE_BYTES_MAX} bytes, {LINE_MAX} per line); nothing was run"
             ),
-            Self::Typed(editor::Refusal::Damaged) => write!(
+            Self::Typed(line::Refusal::Damaged) => write!(
                 f,
                 "the line was damaged on its way here, see the {}; it was not run",
                 char::REPLACEMENT_CHARACTER

@@ -22,22 +22,7 @@ mod typing;
 
 pub use remote::RemoteSession;
 
-use crate::base::asker::Asker;
-use crate::base::config::ShellMode;
-use crate::base::console::Console;
-use crate::base::fixed::{Queue, Text};
-use crate::base::metric::Usage;
-use crate::base::report::Report;
-use crate::base::subject::Subject;
-use crate::base::time::{Duration, Instant};
-use crate::base::verdict::Verdict;
-use crate::limits::{LINE_MAX, SESSION_INPUT_BYTES, SESSION_OUTPUT_BYTES};
-use crate::shell::editor::Size;
-use crate::shell::filter::Form;
-use crate::shell::keys::Key;
-use crate::shell::pager::Pager;
-use crate::shell::parse::Scratch;
-use crate::shell::render::{Face, Rendering};
+use crate::config::ShellMode;
 use crate::subsystem::{Last, Lender, Task, Terminal};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -46,6 +31,21 @@ use editing::Edit;
 use front::{CLEAR_SCREEN, Front};
 use notices::{NOTICE_BYTES_MAX, News};
 use output::Output;
+use rayos_base::asker::Asker;
+use rayos_base::console::Console;
+use rayos_base::fixed::{Queue, Text};
+use rayos_base::limits::{LINE_MAX, SESSION_INPUT_BYTES, SESSION_OUTPUT_BYTES};
+use rayos_base::metric::Usage;
+use rayos_base::report::Report;
+use rayos_base::subject::Subject;
+use rayos_base::time::{Duration, Instant};
+use rayos_base::verdict::Verdict;
+use rayos_editor::filter::Form;
+use rayos_editor::keys::Key;
+use rayos_editor::line::Size;
+use rayos_editor::pager::Pager;
+use rayos_editor::parse::Scratch;
+use rayos_editor::render::{Face, Rendering};
 use run::{Asking, Ran};
 use script::Script;
 
@@ -163,7 +163,7 @@ impl Session {
             has_more_input: false,
             line: Box::default(),
             scratch: Box::default(),
-            report: crate::shell::select::report(),
+            report: rayos_editor::select::report(),
             rendering: Rendering::new(Face::Json),
             output: Output::new(mode == ShellMode::Interactive),
             is_paging: true,

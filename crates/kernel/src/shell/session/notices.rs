@@ -1,12 +1,12 @@
 //! What a console says unasked: the greeting, and bad news from the log.
 
 use super::output::Output;
-use crate::base::log::{Level, Log};
-use crate::base::machine::BootView;
-use crate::limits::LOG_TEXT_MAX;
+use crate::config::BootView;
 use crate::observe::commands::version::VERSION;
-use crate::shell::render::Escaped;
 use core::fmt::{self, Write};
+use rayos_base::limits::LOG_TEXT_MAX;
+use rayos_base::log::{Level, Log};
+use rayos_editor::render::Escaped;
 
 /// Records shown in one go.
 const RECORDS_A_STEP: usize = 8;

@@ -1,10 +1,10 @@
 //! What a session has to say and its console has not taken yet.
 
-use crate::base::console::Console;
-use crate::base::fixed::Queue;
-use crate::base::metric::Usage;
-use crate::limits::SESSION_OUTPUT_BYTES;
 use alloc::boxed::Box;
+use rayos_base::console::Console;
+use rayos_base::fixed::Queue;
+use rayos_base::limits::SESSION_OUTPUT_BYTES;
+use rayos_base::metric::Usage;
 
 /// Erases what the row showed before.
 const ERASE_REST: &str = "\x1b[K";

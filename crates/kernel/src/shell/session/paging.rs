@@ -2,12 +2,12 @@
 
 use super::run::Ran;
 use super::{Progress, Session, State};
-use crate::base::time::Instant;
-use crate::shell::editor::Pen;
-use crate::shell::keys::Key;
-use crate::shell::pager::{Paged, Pager, STEP_OUTPUT_MAX};
-use crate::shell::render::Face;
 use alloc::boxed::Box;
+use rayos_base::time::Instant;
+use rayos_editor::keys::Key;
+use rayos_editor::line::Pen;
+use rayos_editor::pager::{Paged, Pager, STEP_OUTPUT_MAX};
+use rayos_editor::render::Face;
 
 impl Session {
     /// A pager for an answer that a person at a terminal could not read otherwise. What was

@@ -4,8 +4,8 @@ use super::front::CLEAR_SCREEN;
 use super::output::Output;
 use super::run::Ran;
 use super::{CHUNK, DRAIN_LIMIT, ERASE_BELOW, OUTPUT_RESERVE, Progress, Session, State};
-use crate::base::time::Instant;
-use crate::base::verdict::Verdict;
+use rayos_base::time::Instant;
+use rayos_base::verdict::Verdict;
 
 impl Session {
     pub(super) fn has_room_to_print(&self) -> bool {

@@ -8,16 +8,16 @@ use super::front::{Refusal, Typed};
 use super::notices::News;
 use super::run::Ran;
 use super::{Progress, Session, State};
-use crate::base::asker::Asker;
-use crate::base::config::ShellMode;
-use crate::base::time::Instant;
-use crate::base::verdict::Verdict;
-use crate::limits::LINE_MAX;
-use crate::shell::render::Escaped;
+use crate::config::ShellMode;
 use crate::subsystem::{Around, Lender, Login, SharedPipe};
 use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::String;
+use rayos_base::asker::Asker;
+use rayos_base::limits::LINE_MAX;
+use rayos_base::time::Instant;
+use rayos_base::verdict::Verdict;
+use rayos_editor::render::Escaped;
 
 /// What only such a session has.
 pub(super) struct Remote {

@@ -1,22 +1,23 @@
 //! Runs one command of a line into a report.
 
-use crate::base::asker::Asker;
-use crate::base::report::Report;
-use crate::base::span::Open;
-use crate::base::time::Duration;
-use crate::base::verdict::Verdict;
-use crate::limits::SCRIPT_DEPTH_MAX;
 use crate::shell::command_error::CommandError;
 use crate::shell::commands::session;
-use crate::shell::filter::Form;
-use crate::shell::history::History;
 use crate::shell::invocation;
-use crate::shell::parse::{Command, Line, Scratch};
-use crate::shell::select;
 use crate::subsystem::{
-    Act, Around, Call, Failure, Last, Permit, Purpose, Run, Task, Terminal, Then, Wanted,
+    Act, Around, Call, Last, Permit, Purpose, Run, Task, Terminal, Then, Wanted,
 };
 use alloc::boxed::Box;
+use rayos_base::asker::Asker;
+use rayos_base::failure::Failure;
+use rayos_base::limits::SCRIPT_DEPTH_MAX;
+use rayos_base::report::Report;
+use rayos_base::span::Open;
+use rayos_base::time::Duration;
+use rayos_base::verdict::Verdict;
+use rayos_editor::filter::Form;
+use rayos_editor::history::History;
+use rayos_editor::parse::{Command, Line, Scratch};
+use rayos_editor::select;
 
 /// What is asked, and who asks.
 pub struct Asking<'a> {

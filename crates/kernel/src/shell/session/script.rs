@@ -6,12 +6,12 @@
 
 use super::run::Ran;
 use super::{Progress, Session, State};
-use crate::base::fixed::Text;
-use crate::base::report::{Report, Value};
-use crate::base::verdict::Verdict;
-use crate::limits::LINE_MAX;
 use alloc::boxed::Box;
 use alloc::string::String;
+use rayos_base::fixed::Text;
+use rayos_base::limits::LINE_MAX;
+use rayos_base::report::{Report, Value};
+use rayos_base::verdict::Verdict;
 
 /// A script that runs, and what was interrupted for it.
 pub struct Script {

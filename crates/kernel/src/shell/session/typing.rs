@@ -5,10 +5,10 @@ use super::front::{CLEAR_SCREEN, Typed};
 use super::notices::NOTICE_BYTES_MAX;
 use super::run::Ran;
 use super::{Progress, Session, State, framed};
-use crate::base::time::Instant;
-use crate::base::verdict::Verdict;
-use crate::limits::SESSION_OUTPUT_BYTES;
 use crate::subsystem::Around;
+use rayos_base::limits::SESSION_OUTPUT_BYTES;
+use rayos_base::time::Instant;
+use rayos_base::verdict::Verdict;
 
 impl Session {
     pub(super) fn become_editing(&mut self) {

@@ -2,10 +2,10 @@
 
 use super::disk::too_long;
 use super::volumes::{VOLUME, ask, bytes, name, not_a_size};
-use crate::base::report::Report;
-use crate::limits::VOLUME_KEY_MAX;
-use crate::storage::volumes::{BLOCK_BYTES, Key, VolumeError, Wish};
 use crate::subsystem::*;
+use rayos_base::limits::VOLUME_KEY_MAX;
+use rayos_base::report::Report;
+use rayos_volumes::{BLOCK_BYTES, Key, VolumeError, Wish};
 
 const COUNT: Word = Word::Number {
     least: 1,

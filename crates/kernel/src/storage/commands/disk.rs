@@ -1,11 +1,12 @@
 //! `disk`: the disks, and commands on single sectors.
 
-use crate::base::disk::{DiskFacts, SECTOR_BYTES};
-use crate::base::report::Report;
-use crate::limits::MEASURE_DEPTH_MAX;
 use crate::storage::Storage;
-use crate::storage::{Errand, Overwrite, Wish, errand, measure, overwrite};
+use crate::storage::{Errand, Wish, errand, measure};
 use crate::subsystem::*;
+use rayos_base::disk::{DiskFacts, SECTOR_BYTES};
+use rayos_base::limits::MEASURE_DEPTH_MAX;
+use rayos_base::report::Report;
+use rayos_block::overwrite::{self, Overwrite};
 
 const COUNT: Argument = required(
     "COUNT",
@@ -213,7 +214,7 @@ pub fn measuring(wish: measure::Wish) -> Then {
 fn permission(call: &Call<'_>, index: usize, around: &Around) -> Result<Overwrite, Failure> {
     let disk = disk_of(call, around)?;
     let state = around.get::<Storage>().layouts.state(disk);
-    Overwrite::ask(disk, call.text(index), state)
+    Overwrite::ask(disk, call.text(index), state.contents())
         .map_err(|error| Failure::new(format_args!("{}: {error}", call.shown(0))))
 }
 

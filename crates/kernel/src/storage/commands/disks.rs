@@ -1,13 +1,13 @@
 //! `storage status`, `storage format` and `install`.
 
 use super::disk::disk_of;
-use crate::base::disk::SECTOR_BYTES;
-use crate::base::report::Report;
-use crate::base::report::Value;
 use crate::storage::Storage;
-use crate::storage::layout::gpt::GptError;
-use crate::storage::layout::{Content, DiskState, Wish};
 use crate::subsystem::*;
+use rayos_base::disk::SECTOR_BYTES;
+use rayos_base::report::Report;
+use rayos_base::report::Value;
+use rayos_partition::gpt::GptError;
+use rayos_partition::{Content, DiskState, Wish};
 
 pub const ROWS: Rows = &[
     command(

@@ -1,15 +1,16 @@
 //! `ls`, `cat`, `put` and the other commands on files.
 
-use crate::base::file_sink::FileSink;
-use crate::base::heap::TryGrow;
-use crate::base::report::Report;
 use crate::storage::Storage;
-use crate::storage::files::{self, Act, Files, Wish};
 use crate::subsystem::*;
 use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt;
+use rayos_base::file_sink::FileSink;
+use rayos_base::heap::TryGrow;
+use rayos_base::oneshot::question;
+use rayos_base::report::Report;
+use rayos_fat::files::{self, Act, Files, Wish};
 
 const FILE: Argument = required("FILE", Word::File);
 const TEXT: Argument = any_number_of("TEXT", Word::Text);

@@ -1,22 +1,22 @@
 //! `io`: disk queues and their schedulers.
 
 use super::disk::{disk_of, measuring};
-use crate::base::histogram::Histogram;
-use crate::base::quantity::Quantity;
-use crate::base::report::Report;
-use crate::base::report::Value;
-use crate::base::tenant::Tenant;
-use crate::base::time::Duration;
-use crate::base::unit::Unit;
-use crate::limits::BLOCK_REQUESTS_MAX;
-use crate::limits::{IO_REQUESTS_MAX, MEASURE_DEPTH_MAX};
 use crate::storage::Storage;
-use crate::storage::io::queue::QueueView;
-use crate::storage::io::queues::Change;
-use crate::storage::io::schedulers::Policy;
-use crate::storage::io::{Priority, Queues};
 use crate::storage::measure;
 use crate::subsystem::*;
+use rayos_base::histogram::Histogram;
+use rayos_base::limits::BLOCK_REQUESTS_MAX;
+use rayos_base::limits::{IO_REQUESTS_MAX, MEASURE_DEPTH_MAX};
+use rayos_base::quantity::Quantity;
+use rayos_base::report::Report;
+use rayos_base::report::Value;
+use rayos_base::tenant::Tenant;
+use rayos_base::time::Duration;
+use rayos_base::unit::Unit;
+use rayos_block::queue::QueueView;
+use rayos_block::queues::Change;
+use rayos_block::schedulers::Policy;
+use rayos_block::{Priority, Queues};
 
 const DEPTH: Word = Word::Number {
     least: 1,

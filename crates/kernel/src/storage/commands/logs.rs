@@ -1,15 +1,16 @@
 //! `storage logs` and `storage accept-loss`.
 
 use super::pool::Trouble;
-use crate::base::crc32c::extend;
-use crate::base::disk::SECTOR_BYTES;
-use crate::base::report::Report;
-use crate::base::report::Value;
-use crate::storage::log::{Damage, Log, LogStateView};
-use crate::storage::volumes::Name;
 use crate::storage::{Logs, Storage};
 use crate::subsystem::*;
 use core::fmt;
+use rayos_base::crc32c::extend;
+use rayos_base::disk::SECTOR_BYTES;
+use rayos_base::report::Report;
+use rayos_base::report::Value;
+use rayos_volumes::Name;
+use rayos_wal::LogArea;
+use rayos_wal::{Damage, Log, LogStateView};
 
 pub const ROWS: Rows = &[more(
     "storage",

@@ -1,11 +1,11 @@
 //! `storage join`, `storage degraded`, and the pool in `storage status`.
 
 use super::disk::disk_of;
-use crate::base::report::Report;
 use crate::storage::Storage;
 use crate::storage::pool::{Change, Choice};
 use crate::subsystem::*;
 use core::fmt;
+use rayos_base::report::Report;
 
 pub const ROWS: Rows = &[more(
     "storage",

@@ -1,18 +1,19 @@
 //! `storage volumes` and what is done with them.
 
 use super::pool::Trouble;
-use crate::base::quantity::Quantity;
-use crate::base::report::Report;
-use crate::base::report::Value;
-use crate::base::tenant::Tenant;
-use crate::base::unit::Unit;
 use crate::storage::Storage;
-use crate::storage::volumes::{
+use crate::subsystem::*;
+use alloc::boxed::Box;
+use rayos_base::oneshot::question;
+use rayos_base::quantity::Quantity;
+use rayos_base::report::Report;
+use rayos_base::report::Value;
+use rayos_base::tenant::Tenant;
+use rayos_base::unit::Unit;
+use rayos_volumes::{
     BLOCK_BYTES, Change, DistributedChange, Kind, Limits, MemberState, Mode, Name, Progress,
     VolumeError, Volumes, Wish, errands, is_name,
 };
-use crate::subsystem::*;
-use alloc::boxed::Box;
 
 const SIZE: Argument = required("SIZE", Word::Text);
 const TENANT: Argument = required("TENANT", Word::Tenant { least: 1 });

@@ -2,7 +2,7 @@
 //!
 //! Invariant: whatever ends a comparison, the disk gets its own scheduler back.
 
-use crate::storage::io::schedulers::Policy;
+use rayos_block::schedulers::Policy;
 
 pub struct Comparison {
     /// The disk's own.

@@ -11,23 +11,23 @@ mod task;
 #[cfg(test)]
 mod tests;
 
-use crate::base::buffer::Buffer;
-use crate::base::disk::{DiskError, DiskOperation, SECTOR_BYTES};
-use crate::base::fixed::Vec;
-use crate::base::histogram::Histogram;
-use crate::base::metric::Usage;
-use crate::base::prng::Prng;
-use crate::base::tenant::Tenant;
-use crate::base::time::{Duration, Instant};
-use crate::limits::MEASURE_DEPTH_MAX;
-use crate::storage::io::schedulers::Policy;
-use crate::storage::io::{IoDone, IoError, IoRequest, IoTag, Memory, Owner, Priority, Submit};
-use crate::storage::layout::DiskState;
-use crate::storage::overwrite::Overwrite;
-use crate::subsystem::Reply;
 use alloc::boxed::Box;
 use comparison::Comparison;
 use core::fmt;
+use rayos_base::buffer::Buffer;
+use rayos_base::disk::{DiskError, DiskOperation, SECTOR_BYTES};
+use rayos_base::fixed::Vec;
+use rayos_base::histogram::Histogram;
+use rayos_base::limits::MEASURE_DEPTH_MAX;
+use rayos_base::metric::Usage;
+use rayos_base::oneshot::Reply;
+use rayos_base::prng::Prng;
+use rayos_base::tenant::Tenant;
+use rayos_base::time::{Duration, Instant};
+use rayos_block::overwrite::Overwrite;
+use rayos_block::schedulers::Policy;
+use rayos_block::{IoDone, IoError, IoRequest, IoTag, Memory, Owner, Priority, Submit};
+use rayos_partition::DiskState;
 use task::{LARGE, TASKS, Task};
 pub use task::{NAMES, READS};
 
@@ -234,7 +234,7 @@ impl Measure {
 
     fn keep(&mut self, buffer: Option<Buffer>) {
         let kept = buffer.map_or(Ok(()), |buffer| self.buffers.push(buffer));
-        crate::invariant!(kept.is_ok(), "more buffers for measuring than there were");
+        invariant!(kept.is_ok(), "more buffers for measuring than there were");
     }
 }
 

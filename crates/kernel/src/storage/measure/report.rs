@@ -1,10 +1,10 @@
 //! What a benchmark has measured, as a table.
 
 use super::Run;
-use crate::base::disk::SECTOR_BYTES;
-use crate::base::report::{Report, Value};
-use crate::base::time::Duration;
-use crate::storage::io::schedulers::Policy;
+use rayos_base::disk::SECTOR_BYTES;
+use rayos_base::report::{Report, Value};
+use rayos_base::time::Duration;
+use rayos_block::schedulers::Policy;
 
 impl Run {
     pub fn report(&self, report: &mut Report) {

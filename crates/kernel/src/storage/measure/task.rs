@@ -1,7 +1,7 @@
 //! The loads of a benchmark, each of which runs for a while.
 
-use crate::base::disk::{DiskOperation, SECTOR_BYTES};
-use crate::limits::MEASURE_DEPTH_MAX;
+use rayos_base::disk::{DiskOperation, SECTOR_BYTES};
+use rayos_base::limits::MEASURE_DEPTH_MAX;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Task {

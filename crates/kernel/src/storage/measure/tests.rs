@@ -1,12 +1,12 @@
 //! A benchmark ends, and writes only with permission.
 
 use super::*;
-use crate::base::disk::DiskFacts;
-use crate::base::report::Report;
-use crate::limits::IO_REQUESTS_MAX;
-use crate::storage::layout::{Content, Layout};
-use crate::storage::rig::Rig;
-use crate::subsystem::{Answer, question};
+use rayos_base::disk::DiskFacts;
+use rayos_base::limits::IO_REQUESTS_MAX;
+use rayos_base::oneshot::{Answer, question};
+use rayos_base::report::Report;
+use rayos_block::rig::Rig;
+use rayos_partition::{Content, Layout};
 use std::string::String;
 
 const SECTORS: u64 = 16_384;
@@ -58,7 +58,7 @@ impl World {
             seconds: 1,
             load: Some(load),
             depth: Some(depth),
-            permission: Overwrite::ask(0, Some("force"), STATE).ok(),
+            permission: Overwrite::ask(0, Some("force"), None).ok(),
             compared_with: None,
         };
         let memory = &mut Rig::default();
@@ -179,7 +179,7 @@ fn a_disk_that_rayos_lives_on_is_not_written_to_even_with_force() {
         seconds: 1,
         load: None,
         depth: None,
-        permission: Overwrite::ask(0, Some("force"), state).ok(),
+        permission: Overwrite::ask(0, Some("force"), None).ok(),
         compared_with: None,
     };
     let rig = Rig::new(&[65_536]);

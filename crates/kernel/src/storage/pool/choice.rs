@@ -4,8 +4,8 @@
 //! calls stale has everything that was acknowledged, provided that no disk is missing that may
 //! know better. `docs/volumes.md` explains why.
 
-use crate::limits::{DISKS_MAX, VOLUME_REPLICAS_MAX};
-use crate::storage::volumes::PoolRow;
+use rayos_base::limits::{DISKS_MAX, VOLUME_REPLICAS_MAX};
+use rayos_volumes::PoolRow;
 
 /// What the journal of one disk says.
 #[derive(Clone, Debug)]

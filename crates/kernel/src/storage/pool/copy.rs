@@ -1,16 +1,16 @@
 //! The volumes log of one disk, and what was read from it.
 
-use crate::base::time::Instant;
-use crate::limits::{VOLUME_SNAPSHOTS_MAX, VOLUMES_MAX};
-use crate::storage::io::Memory;
-use crate::storage::layout::Layout;
-use crate::storage::log::{Log, LogError, LogStateView};
-use crate::storage::logs::setup;
-use crate::storage::retry::Retry;
-use crate::storage::volumes::{Name, Place, PoolRow, RowError, Table};
-use crate::subsystem::LogArea;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
+use rayos_base::limits::{VOLUME_SNAPSHOTS_MAX, VOLUMES_MAX};
+use rayos_base::time::Instant;
+use rayos_block::Memory;
+use rayos_block::retry::Retry;
+use rayos_partition::Layout;
+use rayos_partition::setup;
+use rayos_volumes::{Name, Place, PoolRow, RowError, Table};
+use rayos_wal::LogArea;
+use rayos_wal::{Log, LogError, LogStateView};
 
 pub struct Copy {
     pub layout: Layout,
@@ -233,9 +233,9 @@ impl Copy {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::buffer::Buffer;
-    use crate::base::time::Duration;
-    use crate::storage::rig::Rig;
+    use rayos_base::buffer::Buffer;
+    use rayos_base::time::Duration;
+    use rayos_block::rig::Rig;
 
     const SECTORS: u64 = 24 << 11;
 

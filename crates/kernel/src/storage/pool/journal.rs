@@ -5,8 +5,8 @@
 
 use super::Pool;
 use super::copy::{Joined, State};
-use crate::storage::log::{self, Log, LogError};
-use crate::storage::volumes::{Journal, JournalError, Lsn};
+use rayos_volumes::{Journal, JournalError, Lsn};
+use rayos_wal::{Log, LogError};
 
 impl Pool {
     /// Those that are appended to, with their disks.
@@ -24,7 +24,7 @@ impl Pool {
     /// The last record goes to those that had no room for it.
     pub(super) fn carry(&mut self) {
         let record = core::mem::take(&mut self.carried);
-        let mut lost = [None; crate::limits::DISKS_MAX];
+        let mut lost = [None; rayos_base::limits::DISKS_MAX];
         for (disk, log, joined) in self.joined().filter(|(.., joined)| joined.is_behind) {
             match Log::append(log, &record) {
                 Ok(_) => joined.is_behind = false,
@@ -36,7 +36,7 @@ impl Pool {
         self.lose_all(lost);
     }
 
-    fn lose_all(&mut self, lost: [Option<LogError>; crate::limits::DISKS_MAX]) {
+    fn lose_all(&mut self, lost: [Option<LogError>; rayos_base::limits::DISKS_MAX]) {
         for (disk, error) in lost.into_iter().enumerate() {
             if let Some(error) = error {
                 self.lose(disk, Some(error));
@@ -59,7 +59,7 @@ impl Journal for Pool {
             return Err(JournalError::Full);
         }
         let next = self.next;
-        let mut lost = [None; crate::limits::DISKS_MAX];
+        let mut lost = [None; rayos_base::limits::DISKS_MAX];
         let (mut appended, mut behind) = (0, 0);
         for (disk, log, joined) in self.joined() {
             let Some(offset) = joined.offset else {
@@ -67,7 +67,7 @@ impl Journal for Pool {
             };
             match Log::append(log, record) {
                 Ok(lsn) => {
-                    crate::invariant!(
+                    invariant!(
                         lsn.0 == next.wrapping_add(offset),
                         "a copy of the journal has another record at {lsn}"
                     );
@@ -101,7 +101,7 @@ impl Journal for Pool {
     fn is_durable(&self, lsn: Lsn) -> bool {
         let mut begun = self.all_joined().filter_map(|(log, joined)| {
             let own = lsn.0.wrapping_add(joined.offset?);
-            Some(log.durable().covers(log::Lsn(own)))
+            Some(log.durable().covers(rayos_wal::Lsn(own)))
         });
         // One at least, and all of them.
         begun.next() == Some(true) && begun.all(|is_durable| is_durable)

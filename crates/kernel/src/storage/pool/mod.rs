@@ -12,20 +12,21 @@ mod journal;
 
 pub use choice::Choice;
 
-use super::io::{IoDone, Memory, Submit};
-use super::layout::{DiskState, Layouts};
-use super::log::{Log, LogError, LogId, LogStateView};
-use super::logs::{Tell, tell_news, why_not_accepted};
-use super::retry::Retry;
+use super::logs::{tell_news, why_not_accepted};
 use super::shelf::Shelf;
-use super::volumes::{Failure, Name, Places, Volumes};
-use crate::base::metric::Usage;
-use crate::base::time::Instant;
-use crate::limits::{DISKS_MAX, VOLUME_RECORD_BYTES};
-use crate::subsystem::LogArea;
 use alloc::vec::Vec;
 use choice::{Entries, Entry, choose};
 use copy::{Copy, Joined, State};
+use rayos_base::limits::{DISKS_MAX, VOLUME_RECORD_BYTES};
+use rayos_base::log::Tell;
+use rayos_base::metric::Usage;
+use rayos_base::time::Instant;
+use rayos_block::retry::Retry;
+use rayos_block::{IoDone, Memory, Submit};
+use rayos_partition::{DiskState, Layouts};
+use rayos_volumes::{Failure, Name, Places, Volumes};
+use rayos_wal::LogArea;
+use rayos_wal::{Log, LogError, LogId, LogStateView};
 
 /// What a person wants of the pool.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -279,7 +280,7 @@ impl Pool {
             return;
         }
         for disk in 0..DISKS_MAX {
-            let is_member = |pool: &super::volumes::PoolRow, journal| pool.disks.contains(&journal);
+            let is_member = |pool: &rayos_volumes::PoolRow, journal| pool.disks.contains(&journal);
             let Some(place) = self.copies[disk].as_ref().and_then(|copy| {
                 let (log, reading) = copy.known()?;
                 let (own, pool) = (reading.pool.as_ref()?, volumes.pool()?);

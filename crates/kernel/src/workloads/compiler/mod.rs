@@ -2,18 +2,19 @@
 //!
 //! It is used if its digest is the one that the machine was booted with, in the setting `compiler`. Without it, programs are interpreted.
 
-use crate::base::file_sink::FileId;
-use crate::base::heap::TryGrow;
-use crate::base::job::Order;
-use crate::base::log::Level;
-use crate::base::time::{Duration, Instant};
 use crate::storage::Storage;
-use crate::storage::files::{Act, Wish};
-use crate::subsystem::{Answer, Around, Entry, Subsystem, question};
+use crate::subsystem::{Around, Entry, Subsystem};
 use crate::workloads::containers::program::{Trouble, provide_compiler, trust};
 use alloc::boxed::Box;
 use alloc::string::ToString;
 use alloc::vec::Vec;
+use rayos_base::file_sink::FileId;
+use rayos_base::heap::TryGrow;
+use rayos_base::job::Order;
+use rayos_base::log::Level;
+use rayos_base::oneshot::{Answer, question};
+use rayos_base::time::{Duration, Instant};
+use rayos_fat::files::{Act, Wish};
 
 pub const ENTRY: Entry = Entry::of(|around| Box::new(Compiler::new(around)));
 

@@ -8,14 +8,14 @@ use super::compose::{self, Goal, Needs};
 use super::container::{Container, State};
 use super::image_commands::{LIMIT, remembered, sweep};
 use super::settings::{Restart, Settings};
-use crate::base::report::Report;
-use crate::base::time::{Duration, Instant};
 use crate::storage::commands::files;
 use crate::subsystem::*;
 use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
+use rayos_base::report::Report;
+use rayos_base::time::{Duration, Instant};
 
 /// How long a service has for passing its probes.
 const READY_WITHIN: Duration = Duration::from_secs(60);

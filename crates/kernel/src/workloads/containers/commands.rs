@@ -8,15 +8,15 @@ use super::program::Program;
 use super::pull::Download;
 use super::registry::Reference;
 use super::settings::Settings;
-use crate::base::digest::Hex;
-use crate::base::report::{Report, Value};
-use crate::base::subject::Subject;
 use crate::storage::commands::files;
 use crate::subsystem::*;
 use crate::workloads::name::Name;
 use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
+use rayos_base::digest::Hex;
+use rayos_base::report::{Report, Value};
+use rayos_base::subject::Subject;
 
 const NAME: Argument = required("NAME", Word::Text);
 

@@ -5,14 +5,14 @@
 
 use super::native::Program;
 use super::program::{Code, Trouble, Turn};
-use crate::base::digest::Digest;
-use crate::base::time::Instant;
-use crate::base::wall_clock::WallClock;
-use crate::workloads::wasi::{Content, NodeId, Start, World};
 use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
+use rayos_base::digest::Digest;
+use rayos_base::time::Instant;
+use rayos_base::wall_clock::WallClock;
+use rayos_wasi::{Content, NodeId, Start, World};
 use spin::Once;
 
 /// What it may take to compile a large program.

@@ -3,11 +3,11 @@
 use super::Containers;
 use super::container::{Container, Slice, State};
 use super::program::{SLICE, Turn};
-use crate::base::digest::Digest;
-use crate::base::evidence::{Deed, EvidenceQueue, Suspect};
-use crate::base::time::{Duration, Instant};
-use crate::subsystem::question;
 use crate::workloads::name::Name;
+use rayos_base::digest::Digest;
+use rayos_base::evidence::{Deed, EvidenceQueue, Suspect};
+use rayos_base::oneshot::question;
+use rayos_base::time::{Duration, Instant};
 
 /// How both engines describe an access outside of a program's memory or stack.
 const MEMORY_TRAPS: [&str; 2] = ["out of bounds", "call stack exhausted"];

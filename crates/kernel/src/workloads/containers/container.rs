@@ -11,15 +11,15 @@ use super::program::{Instance, Program, Trouble, Turn};
 use super::rights::Checked;
 use super::settings::{Restart, Settings};
 use super::tenants::Lease;
-use crate::base::fixed::Text;
-use crate::base::time::{Duration, Instant};
 use crate::net::fabric::NetworkSeat;
-use crate::subsystem::{Answer, Reply};
 use crate::workloads::name::Name;
-use crate::workloads::wasi::Mount;
 use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
+use rayos_base::fixed::Text;
+use rayos_base::oneshot::{Answer, Reply};
+use rayos_base::time::{Duration, Instant};
+use rayos_wasi::Mount;
 
 /// The first pause before a restart; each one that follows soon is twice as long.
 const PAUSE_FIRST: Duration = Duration::from_secs(1);

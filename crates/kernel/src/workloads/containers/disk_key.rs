@@ -4,18 +4,19 @@
 //!
 //! Invariant: a key in the TPM is never replaced.
 
-use crate::base::digest::{DIGEST_BYTES, Digest, Hashed};
-use crate::base::log::Level;
-use crate::cluster::transport::cipher;
-use crate::drivers::tpm::client::TpmError;
 use crate::security::measured::boot::Root;
 use crate::security::measured::request::{KeySlot, NV_INDEX, Request, TpmRequest};
 use crate::security::{Security, ask_tpm};
-use crate::subsystem::{Answer, Around, question};
+use crate::subsystem::Around;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use hkdf::Hkdf;
+use rayos_base::digest::{DIGEST_BYTES, Digest, Hashed};
+use rayos_base::log::Level;
+use rayos_base::oneshot::{Answer, question};
+use rayos_peer::cipher;
+use rayos_tpm::client::TpmError;
 use sha2::Sha256;
 
 #[derive(Clone, Copy)]

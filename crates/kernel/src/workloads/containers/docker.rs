@@ -2,13 +2,13 @@
 
 use super::commands::{discard, halt, list};
 use super::image_commands::{self, LIMIT};
-use crate::base::quantity::parse_span;
-use crate::base::report::Report;
-use crate::base::time::Duration;
 use crate::subsystem::*;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
+use rayos_base::quantity::parse_span;
+use rayos_base::report::Report;
+use rayos_base::time::Duration;
 
 /// Containers always run in the background.
 const DETACH: [&str; 2] = ["-d", "--detach"];

@@ -4,18 +4,18 @@ use super::Containers;
 use super::images::{FOLDER, Image, ImageName, code_path_of, parse_name, path_of};
 use super::loader::{CHECK, PROGRAM_BYTES_MAX};
 use super::program::Program;
-use crate::base::digest::{Digest, Hex, sha256};
-use crate::base::job::Order;
-use crate::base::report::{Report, Value};
-use crate::base::subject::Subject;
-use crate::base::time::Duration;
 use crate::security::Security;
-use crate::security::policy::{Object, Verb};
 use crate::storage::commands::files;
-use crate::storage::files::Act;
 use crate::subsystem::*;
 use alloc::string::String;
 use alloc::vec::Vec;
+use rayos_base::digest::{Digest, Hex, sha256};
+use rayos_base::job::Order;
+use rayos_base::report::{Report, Value};
+use rayos_base::subject::Subject;
+use rayos_base::time::Duration;
+use rayos_fat::files::Act;
+use rayos_policy::{Object, Verb};
 
 /// A large program on a slow disk.
 pub const LIMIT: Duration = Duration::from_secs(60);

@@ -3,11 +3,11 @@
 //! Limits: `IMAGES_MAX` names.
 //! Invariant: the file of a program is named after its SHA-256, so a name never changes what runs already.
 
-use crate::base::digest::{Digest, Hex};
-use crate::base::fixed::Text;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
+use rayos_base::digest::{Digest, Hex};
+use rayos_base::fixed::Text;
 
 limits! {
     /// Names of images; as many as containers.
@@ -71,7 +71,7 @@ impl Images {
         self.all.iter().any(|image| image.digest == *digest)
     }
 
-    pub fn usage(&self) -> crate::base::metric::Usage {
+    pub fn usage(&self) -> rayos_base::metric::Usage {
         usage!(IMAGES_MAX, used: self.all.len(), refused: self.refused)
     }
 }

@@ -2,17 +2,17 @@
 
 use super::footprint::Footprint;
 use super::migration::interpreted::Opened;
-use super::migration::transit::{self, Innards, Transit};
 use super::program::{Code, Running, TABLE_ELEMENTS_MAX, TABLES_MAX, Trouble, Turn, ask, check};
 use super::sections;
-use crate::base::digest::Digest;
-use crate::base::heap;
-use crate::workloads::wasi::{Arguments, EXIT, Function, IMPORTS, MODULE, Stop, World};
 use alloc::boxed::Box;
 use alloc::string::ToString;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::fmt;
+use rayos_base::digest::Digest;
+use rayos_base::heap;
+use rayos_wasi::transit::{self, Innards, Transit};
+use rayos_wasi::{Arguments, EXIT, Function, IMPORTS, MODULE, Stop, World};
 use wasmi::errors::LimiterError;
 use wasmi::{
     Caller, Config, Engine, Error, ExternType, FuncType, Linker, Memory, Module, ResourceLimiter,

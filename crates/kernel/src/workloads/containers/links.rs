@@ -3,12 +3,12 @@
 use super::meter::{Forbidden, Meter};
 use super::pipe::Pipe;
 use super::program::Instance;
-use crate::base::time::Instant;
-use crate::drivers::handlers::{DeviceHandlers, Operation};
-use crate::net::stream::{StreamId, StreamState, Streams};
-use crate::workloads::wasi::{Connection, Connections, Dial, Errno};
+use crate::handlers::{DeviceHandlers, Operation};
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
+use rayos_base::time::Instant;
+use rayos_socket::stream::{StreamId, StreamState, Streams};
+use rayos_wasi::{Connection, Connections, Dial, Errno};
 
 /// Pipes that wait for a place among the program's connections.
 const ARRIVALS_MAX: usize = 32;

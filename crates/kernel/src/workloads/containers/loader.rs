@@ -6,16 +6,17 @@ use super::disk_key::DiskKey;
 use super::image_commands::SHOWN_BYTES;
 use super::images::{code_path_of, path_of};
 use super::program::{Program, Trouble};
-use crate::base::digest::{Digest, Hashed, Hex};
-use crate::base::heap::TryGrow;
-use crate::base::job::Order;
-use crate::base::log::Level;
-use crate::base::time::{Duration, Instant};
 use crate::storage::Storage;
-use crate::storage::files::Act;
-use crate::storage::files::FileWork;
-use crate::subsystem::{Answer, Around};
+use crate::subsystem::Around;
 use alloc::vec::Vec;
+use rayos_base::digest::{Digest, Hashed, Hex};
+use rayos_base::heap::TryGrow;
+use rayos_base::job::Order;
+use rayos_base::log::Level;
+use rayos_base::oneshot::Answer;
+use rayos_base::time::{Duration, Instant};
+use rayos_fat::files::Act;
+use rayos_fat::files::FileWork;
 
 /// The largest program that is taken; a web server in Go has about 10 MiB.
 pub const PROGRAM_BYTES_MAX: usize = 32 << 20;

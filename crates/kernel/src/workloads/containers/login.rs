@@ -1,12 +1,13 @@
 //! Answers a registry's 401: with a password, or with a token from its server.
 
-use crate::net::http::Url;
-use crate::net::http::websocket::base64;
-use crate::outbound::commands::get;
-use crate::outbound::report;
-use crate::subsystem::{Cx, Failure};
+use crate::clients::commands::get;
+use crate::clients::report;
+use crate::subsystem::Cx;
 use alloc::format;
 use alloc::string::String;
+use rayos_base::failure::Failure;
+use rayos_http::Url;
+use rayos_http::websocket::base64;
 use serde_json::Value;
 
 /// The header line for a token.

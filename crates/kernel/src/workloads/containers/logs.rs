@@ -1,11 +1,11 @@
 //! `containers logs`: what a program has printed, and what it prints next.
 
 use super::Containers;
-use crate::base::report::Report;
 use crate::subsystem::*;
 use crate::workloads::name::Name;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
+use rayos_base::report::Report;
 
 const CTRL_C: u8 = 0x03;
 const LINES_USUAL: usize = 20;

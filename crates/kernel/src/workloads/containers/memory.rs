@@ -8,14 +8,15 @@ use super::container::{Container, State};
 use super::images::{Image, Images};
 use super::secrets::Secret;
 use super::settings::{Restart, Settings};
-use crate::base::digest::{Digest, Hex, parse_hex};
-use crate::base::fixed::Text;
-use crate::base::time::Instant;
 use crate::storage::Storage;
-use crate::subsystem::{Around, LogArea};
+use crate::subsystem::Around;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
+use rayos_base::digest::{Digest, Hex, parse_hex};
+use rayos_base::fixed::Text;
+use rayos_base::time::Instant;
+use rayos_wal::LogArea;
 
 pub const LOG: LogArea = LogArea::small("containers", 26, 4);
 /// Of the whole text; the log has room for some of them.

@@ -1,10 +1,10 @@
 //! Holds a container's traffic to its own limit and to its tenant's rights.
 
 use super::conduct::Uploads;
-use crate::base::tenant::Tenant;
-use crate::base::time::Instant;
-use crate::base::token_bucket::TokenBucket;
-use crate::drivers::handlers::{DeviceHandlers, Operation};
+use crate::handlers::{DeviceHandlers, Operation};
+use rayos_base::tenant::Tenant;
+use rayos_base::time::Instant;
+use rayos_base::token_bucket::TokenBucket;
 
 /// The most that is asked for at once, and the smallest burst.
 const PIECE_BYTES: usize = 8 << 10;

@@ -57,7 +57,6 @@ mod volumes;
 pub(super) use self::commands::resolve;
 pub(super) use self::container::{Container, State as ContainerState};
 pub(super) use self::images::{FOLDER as IMAGE_FOLDER, path_of as image_path};
-pub(super) use self::migration::transit::Transit;
 pub(super) use self::options::OPTIONS;
 pub use self::registry::MANIFEST;
 pub use self::restraint::ProgramUse;
@@ -71,14 +70,15 @@ use self::memory::{KEPT_BYTES_MAX, LOG, Memory};
 use self::program::Program;
 use self::secrets::Secrets;
 use self::volumes::Volumes;
-use crate::base::digest::Digest;
-use crate::base::time::Instant;
-use crate::net::stream::ServicePorts;
-use crate::subsystem::{Around, Call, Entry, Failure};
+use crate::subsystem::{Around, Call, Entry};
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
+use rayos_base::digest::Digest;
+use rayos_base::failure::Failure;
+use rayos_base::time::Instant;
+use rayos_tcp::ServicePorts;
 
 limits! {
     /// Containers of a node, whatever their state.

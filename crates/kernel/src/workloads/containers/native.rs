@@ -5,17 +5,8 @@
 
 use super::compiler;
 use super::migration::native::Opened;
-use super::migration::transit::{self, Innards, Transit};
 use super::program::{Code, Running, TABLE_ELEMENTS_MAX, TABLES_MAX, Trouble, Turn, ask, check};
 use super::{sections, slices};
-use crate::arch::fiber::{self, Fiber, Text};
-use crate::base::digest::{Digest, Hashed, Hex};
-use crate::memory::free_bytes;
-use crate::memory::instances::stack;
-use crate::memory::native::{engine, load};
-use crate::memory::paging::is_compressing;
-use crate::memory::programs::{forget_translations, is_lost};
-use crate::workloads::wasi::{Arguments, EXIT, Function, IMPORTS, MODULE, Stop, World};
 use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::ToString;
@@ -23,6 +14,15 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::ops::Range;
 use core::task::Poll;
+use rayos_base::digest::{Digest, Hashed, Hex};
+use rayos_platform::arch::fiber::{self, Fiber, Text};
+use rayos_platform::memory::free_bytes;
+use rayos_platform::memory::instances::stack;
+use rayos_platform::memory::native::{engine, load};
+use rayos_platform::memory::paging::is_compressing;
+use rayos_platform::memory::programs::{forget_translations, is_lost};
+use rayos_wasi::transit::{self, Innards, Transit};
+use rayos_wasi::{Arguments, EXIT, Function, IMPORTS, MODULE, Stop, World};
 use spin::{Mutex, Once};
 use wasmtime::{
     AsContextMut, Caller, Engine, Error, FuncType, InstancePre, Linker, Memory, Module,

@@ -3,14 +3,14 @@
 use super::outgoing::Destination;
 use super::probe_settings::ProbeSettings;
 use super::settings::{Restart, Settings};
-use crate::base::quantity::Quantity;
-use crate::base::tenant::Tenant;
-use crate::base::unit::Unit;
-use crate::subsystem::{Failure, shown};
 use crate::workloads::name;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
+use rayos_base::failure::{Failure, shown};
+use rayos_base::quantity::Quantity;
+use rayos_base::tenant::Tenant;
+use rayos_base::unit::Unit;
 
 pub const OPTIONS: &[&str] = &[
     "--name",

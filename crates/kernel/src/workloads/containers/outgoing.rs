@@ -4,23 +4,23 @@ use super::Containers;
 use super::container::{Body, Container, State};
 use super::links::Link;
 use super::pipe::Pipe;
-use crate::base::evidence::{Deed, Suspect, fingerprint};
-use crate::base::log::Level;
-use crate::base::tenant::Tenant;
-use crate::base::time::{Duration, Instant};
-use crate::net::dns;
+use crate::clients::Outbound;
 use crate::net::network::Network;
-use crate::net::packet::Endpoint;
-use crate::net::stream::{ConnectError, StreamId};
-use crate::outbound::Outbound;
-use crate::subsystem::{Answer, Around, question};
-use crate::workloads::wasi::{Connections, Dial, Errno, Lookup};
+use crate::subsystem::Around;
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
 use core::fmt;
 use core::net::IpAddr;
+use rayos_base::evidence::{Deed, Suspect, fingerprint};
+use rayos_base::log::Level;
+use rayos_base::oneshot::{Answer, question};
+use rayos_base::tenant::Tenant;
+use rayos_base::time::{Duration, Instant};
+use rayos_socket::packet::Endpoint;
+use rayos_socket::stream::{ConnectError, StreamId};
+use rayos_wasi::{Connections, Dial, Errno, Lookup};
 
 /// After a denial the next attempt waits so long, or a program could flood the log and the audit trail.
 const PENALTY: Duration = Duration::from_secs(1);
@@ -39,7 +39,8 @@ impl Destination {
             host: host.to_ascii_lowercase(),
             port: port.parse().ok().filter(|port| *port != 0)?,
         };
-        (destination.address().is_some() || dns::Name::parse(host).is_some()).then_some(destination)
+        (destination.address().is_some() || rayos_dns::Name::parse(host).is_some())
+            .then_some(destination)
     }
 
     fn address(&self) -> Option<IpAddr> {
@@ -55,7 +56,7 @@ impl fmt::Display for Destination {
 
 #[derive(Default)]
 pub struct Outgoing {
-    lookup: Option<(String, Answer<Result<IpAddr, dns::Failure>>)>,
+    lookup: Option<(String, Answer<Result<IpAddr, rayos_dns::Failure>>)>,
     /// The address that the program was last given for each allowed name.
     pub(super) resolved: BTreeMap<String, IpAddr>,
     held_until: Option<Instant>,
@@ -101,7 +102,7 @@ impl Container {
             // A host in the network must not take over a name that an operator has allowed.
             if let Some(address) = neighbour.filter(|_| !is_allowed) {
                 reply.send(Ok(address));
-            } else if is_allowed && let Some(name) = dns::Name::parse(&host) {
+            } else if is_allowed && let Some(name) = rayos_dns::Name::parse(&host) {
                 // A refusal drops the reply, which ends the lookup.
                 let _ = around
                     .get_mut::<Outbound>()

@@ -2,10 +2,10 @@
 //!
 //! Limits: `PIPE_BYTES` in each direction.
 
-use crate::workloads::wasi::Connection;
 use alloc::rc::Rc;
 use alloc::vec::Vec;
 use core::cell::{Cell, RefCell};
+use rayos_wasi::Connection;
 
 const PIPE_BYTES: usize = 8 << 10;
 

@@ -9,15 +9,15 @@ use super::commands::{begin, discard, halt};
 use super::container::{Container, State};
 use super::image_commands::LIMIT;
 use super::settings::Settings;
-use crate::base::metric::Usage;
-use crate::base::report::Report;
-use crate::base::tenant::Tenant;
 use crate::subsystem::*;
 use crate::workloads::name::Name;
 use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
+use rayos_base::metric::Usage;
+use rayos_base::report::Report;
+use rayos_base::tenant::Tenant;
 
 limits! {
     /// Pods of a node; full ones hold all of its containers.

@@ -2,11 +2,11 @@
 
 use super::container::{Body, Container, State};
 use super::program::Trouble;
-use crate::base::time::{Duration, Instant};
 use crate::net::network::Network;
-use crate::net::stream::{ServicePorts, TcpStreams};
 use alloc::format;
 use alloc::vec::Vec;
+use rayos_base::time::{Duration, Instant};
+use rayos_tcp::{ServicePorts, TcpStreams};
 
 /// How long a connection may wait for its first byte.
 const PATIENCE: Duration = Duration::from_secs(60);

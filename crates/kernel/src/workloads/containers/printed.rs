@@ -1,9 +1,9 @@
 //! What a program has printed, the newest of it.
 
-use crate::base::fixed::Queue;
 use alloc::collections::VecDeque;
 use alloc::string::String;
 use alloc::vec::Vec;
+use rayos_base::fixed::Queue;
 
 /// Some hundred lines.
 const KEPT_BYTES: usize = 16 << 10;

@@ -4,11 +4,11 @@
 
 use super::pipe::Pipe;
 use super::probe_settings::{ProbeKind, ProbeSettings, Question};
-use crate::base::time::{Duration, Instant};
-use crate::subsystem::Answer;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
+use rayos_base::oneshot::Answer;
+use rayos_base::time::{Duration, Instant};
 
 /// Until `--health` has passed for the first time it asks more often, and the program has so long.
 const PERIOD_FIRST: Duration = Duration::from_secs(1);

@@ -1,9 +1,9 @@
 //! A probe as it is typed, such as `--liveness /health,period=5s`.
 
 use super::docker::parse_duration;
-use crate::base::time::Duration;
 use alloc::string::String;
 use alloc::vec::Vec;
+use rayos_base::time::Duration;
 
 const PERIOD: Duration = Duration::from_secs(10);
 const TIMEOUT: Duration = Duration::from_secs(5);

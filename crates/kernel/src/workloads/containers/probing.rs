@@ -6,11 +6,11 @@ use super::Containers;
 use super::container::{Body, Container, State};
 use super::probe::{Attempt, ProbeResult};
 use super::probe_settings::Question;
-use crate::base::fixed::Text;
-use crate::base::time::Instant;
-use crate::subsystem::{Reply, question};
 use alloc::format;
 use alloc::vec::Vec;
+use rayos_base::fixed::Text;
+use rayos_base::oneshot::{Reply, question};
+use rayos_base::time::Instant;
 
 impl Containers {
     pub(super) fn probe(&mut self, now: Instant) {

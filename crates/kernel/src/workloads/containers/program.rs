@@ -9,16 +9,16 @@ use super::interpreted;
 pub use super::interpreted::engine as interpreter;
 #[cfg(target_os = "none")]
 use super::native;
-#[cfg(not(target_os = "none"))]
-use crate::base::digest::Hex;
-use crate::base::digest::{Digest, Hashed};
-use crate::base::time::{Duration, Instant};
-use crate::workloads::wasi::{Arguments, Function, Guest, IMPORTS, MODULE, Stop, World};
 use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+#[cfg(not(target_os = "none"))]
+use rayos_base::digest::Hex;
+use rayos_base::digest::{Digest, Hashed};
+use rayos_base::time::{Duration, Instant};
+use rayos_wasi::{Arguments, Function, Guest, IMPORTS, MODULE, Stop, World};
 
 /// About what a slice takes.
 pub(super) const SLICE: Duration = Duration::from_millis(2);

@@ -6,21 +6,21 @@ use super::image_commands::{LIMIT, keep, name_of, read, tell};
 use super::images::{FOLDER, Image, ImageName, path_of, stem};
 use super::login;
 use super::registry::{self, EMPTY, INDEX, MANIFEST, MANIFEST_BYTES_MAX, Pointer, Reference};
-use crate::base::capability::Capability;
-use crate::base::digest::{Digest, Hex, sha256};
-use crate::base::report::Report;
-use crate::base::subject::Subject;
-use crate::base::verdict::Verdict;
-use crate::net::http::Url;
-use crate::outbound::commands::{get, may_use};
-use crate::outbound::{FETCH_LIMIT, report};
+use crate::clients::commands::{get, may_use};
+use crate::clients::{FETCH_LIMIT, report};
 use crate::storage::commands::files;
-use crate::storage::files::Act;
 use crate::subsystem::*;
 use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
+use rayos_base::capability::Capability;
+use rayos_base::digest::{Digest, Hex, sha256};
+use rayos_base::report::Report;
+use rayos_base::subject::Subject;
+use rayos_base::verdict::Verdict;
+use rayos_fat::files::Act;
+use rayos_http::Url;
 
 pub const ROWS: Rows = &[more(
     "containers",

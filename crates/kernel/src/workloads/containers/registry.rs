@@ -1,9 +1,9 @@
 //! References and manifests of OCI registries, for WebAssembly artefacts.
 
 use super::images::{Image, parse_name};
-use crate::base::digest::{Digest, Hex, parse_hex, sha256};
 use alloc::format;
 use alloc::string::String;
+use rayos_base::digest::{Digest, Hex, parse_hex, sha256};
 use serde_json::Value;
 
 pub const MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";

@@ -5,9 +5,10 @@
 use super::container::{Body, Container, State};
 use super::program::Trouble;
 use super::{Containers, Restart, commands, image_commands};
-use crate::base::time::{Duration, Instant};
-use crate::subsystem::{Around, Cx, Failure};
+use crate::subsystem::{Around, Cx};
 use crate::workloads::name::Name;
+use rayos_base::failure::Failure;
+use rayos_base::time::{Duration, Instant};
 
 #[derive(Default)]
 pub struct Restraint {

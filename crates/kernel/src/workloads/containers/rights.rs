@@ -5,15 +5,15 @@
 
 use super::container::{Body, Container, State};
 use super::program::Trouble;
-use crate::base::capability::{Asked, Capability, CapabilitySet};
-use crate::base::subject::Subject;
-use crate::drivers::handlers::Resource;
-use crate::net::packet::Endpoint;
+use crate::handlers::Resource;
 use crate::security::Security;
-use crate::security::policy::{Class, Object, Verb};
 use crate::subsystem::Around;
 use alloc::format;
 use alloc::string::ToString;
+use rayos_base::capability::{Asked, Capability, CapabilitySet};
+use rayos_base::subject::Subject;
+use rayos_policy::{Class, Object, Verb};
+use rayos_socket::packet::Endpoint;
 
 /// What a check depended on: the policy's epoch, and what the tenant held.
 pub type Checked = (u64, CapabilitySet);

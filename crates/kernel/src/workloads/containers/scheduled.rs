@@ -6,11 +6,11 @@ use super::container::{Container, State};
 use super::images::{Image, ImageName};
 use super::settings::Settings;
 use super::{CONTAINERS_MAX, Containers};
-use crate::base::digest::{Digest, Hex};
-use crate::base::time::Instant;
-use crate::subsystem::Failure;
 use alloc::collections::BTreeSet;
 use core::net::IpAddr;
+use rayos_base::digest::{Digest, Hex};
+use rayos_base::failure::Failure;
+use rayos_base::time::Instant;
 
 /// Images with such a name keep a program for the scheduler, whatever happens to its tags.
 const PIN: &str = "scheduled:";

@@ -9,18 +9,18 @@ use super::disk_key::{DiskKey, KeySearch};
 use super::image_commands::{LIMIT, REQUEST, remembered, take_upload};
 use super::memory::KEPT_BYTES_MAX;
 use super::program::Trouble;
-use crate::base::metric::Usage;
-use crate::base::report::Report;
 use crate::storage::Storage;
 use crate::storage::commands::files;
 use crate::subsystem::*;
 use crate::workloads::name::{self, Name};
-use crate::workloads::wasi::{Content, NodeId, World};
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
+use rayos_base::metric::Usage;
+use rayos_base::report::Report;
+use rayos_wasi::{Content, NodeId, World};
 
 limits! {
     /// Secrets for containers; they share 64 KiB on the disk with the settings.

@@ -5,11 +5,11 @@ use super::apply::apply;
 use super::commands::{create, ended};
 use super::container::State;
 use super::image_commands::{LIMIT, remembered};
-use crate::base::fixed::Text;
-use crate::base::report::{Report, Value};
 use crate::subsystem::*;
 use crate::workloads::name::Name;
 use alloc::string::String;
+use rayos_base::fixed::Text;
+use rayos_base::report::{Report, Value};
 
 pub const ROWS: Rows = &[more(
     "containers",

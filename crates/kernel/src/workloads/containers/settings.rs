@@ -4,14 +4,14 @@ use super::images::stem;
 use super::options::OPTIONS;
 use super::outgoing::Destination;
 use super::probe_settings::{ProbeSettings, Question};
-use crate::base::digest::Digest;
-use crate::base::fixed::Text;
-use crate::base::tenant::Tenant;
-use crate::subsystem::Failure;
 use crate::workloads::name::{self, Name};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
+use rayos_base::digest::Digest;
+use rayos_base::failure::Failure;
+use rayos_base::fixed::Text;
+use rayos_base::tenant::Tenant;
 
 /// By which a program's memory may grow unless somebody says otherwise.
 const GROWTH_USUAL: usize = 4 << 20;

@@ -2,11 +2,11 @@
 
 use super::native;
 use super::program::SLICE;
-use crate::arch::{clock, fiber};
-use crate::base::time::Duration;
-use crate::limits::STACK_BYTES;
 use crate::sched::{PRIORITY_HIGH, Spawn, SpawnError, ThreadId, park, park_until, spawn, unpark};
 use core::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
+use rayos_base::limits::STACK_BYTES;
+use rayos_base::time::Duration;
+use rayos_platform::arch::{clock, fiber};
 use spin::Once;
 
 /// Each end of a slice costs a tick of the control loop, so a program that is alone gets longer ones.

@@ -6,12 +6,12 @@
 use super::Containers;
 use super::container::Container;
 use super::program::Trouble;
-use crate::base::capability::{Capability, CapabilitySet};
-use crate::base::subject::Subject;
-use crate::base::tenant::Tenant;
 use crate::security::Security;
 use crate::subsystem::Around;
 use alloc::sync::Arc;
+use rayos_base::capability::{Capability, CapabilitySet};
+use rayos_base::subject::Subject;
+use rayos_base::tenant::Tenant;
 
 /// Shared by the containers of a pod and the list of leases.
 pub type Lease = Arc<Tenant>;

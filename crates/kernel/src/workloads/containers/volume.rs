@@ -3,18 +3,18 @@
 //! Each file is written whole, and what was removed goes last. So a program that writes a new file and gives it the name
 //! of the old one finds one of the two after a power cut.
 
-use crate::base::heap::TryGrow;
-use crate::base::time::{Duration, Instant};
-use crate::storage::fat::FatError;
-use crate::storage::files::FileWork;
-use crate::storage::files::{Act, Files, listing};
 use crate::workloads::name::Name;
-use crate::workloads::wasi::{Content, Errno, Kept, NodeId, Tree};
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
+use rayos_base::heap::TryGrow;
+use rayos_base::time::{Duration, Instant};
+use rayos_fat::FatError;
+use rayos_fat::files::FileWork;
+use rayos_fat::files::{Act, Files, listing};
+use rayos_wasi::{Content, Errno, Kept, NodeId, Tree};
 
 /// What a program has written and not synced is on the disk after that.
 const PERIOD: Duration = Duration::from_secs(1);

@@ -5,14 +5,14 @@
 //! Limits: `CONTAINER_VOLUMES_MAX` in use, each with `bytes_max` of memory.
 
 use super::volume::Volume;
-use crate::base::metric::Usage;
-use crate::base::time::Instant;
-use crate::storage::files::Files;
 use crate::workloads::name::Name;
-use crate::workloads::wasi::{Mount, World};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
+use rayos_base::metric::Usage;
+use rayos_base::time::Instant;
+use rayos_fat::files::Files;
+use rayos_wasi::{Mount, World};
 
 limits! {
     /// Volumes that containers use at the same time; their files are in memory.

@@ -1,18 +1,18 @@
 //! `device load`: generates and measures load on devices for tenants.
 
-use crate::base::quantity::Quantity;
-use crate::base::report::Report;
-use crate::base::subject::Subject;
-use crate::base::time::Duration;
-use crate::base::unit::Unit;
 use crate::net::network::Network;
-use crate::net::packet::Endpoint;
 use crate::security::Security;
-use crate::security::policy::{Class, LOAD_PROGRAM, Object};
 use crate::subsystem::*;
 use crate::workloads::load::SECONDS_MAX;
 use crate::workloads::load::{AMOUNT_MAX, LoadView, Loads, Order, Work};
 use core::net::SocketAddr;
+use rayos_base::quantity::Quantity;
+use rayos_base::report::Report;
+use rayos_base::subject::Subject;
+use rayos_base::time::Duration;
+use rayos_base::unit::Unit;
+use rayos_policy::{Class, LOAD_PROGRAM, Object};
+use rayos_socket::packet::Endpoint;
 
 const SECONDS: Word = Word::Number {
     least: 1,

@@ -15,16 +15,16 @@ mod turn;
 pub use order::{AMOUNT_MAX, Order, READ_BYTES, SECONDS_MAX, Work};
 pub use turn::ENTRY;
 
-use crate::base::buffer::Buffer;
-use crate::base::fixed::Vec;
-use crate::base::metric::Usage;
-use crate::base::tenant::Tenant;
-use crate::base::time::{Duration, Instant};
-use crate::drivers::handlers::DeviceHandlers;
-use crate::limits::{LOAD_BUFFERS_MAX, LOAD_OPERATIONS_A_STEP};
+use crate::handlers::DeviceHandlers;
 use crate::net::outlet::Outlet;
-use crate::storage::io::{IoDone, Submit};
 use alloc::collections::BTreeMap;
+use rayos_base::buffer::Buffer;
+use rayos_base::fixed::Vec;
+use rayos_base::limits::{LOAD_BUFFERS_MAX, LOAD_OPERATIONS_A_STEP};
+use rayos_base::metric::Usage;
+use rayos_base::tenant::Tenant;
+use rayos_base::time::{Duration, Instant};
+use rayos_block::{IoDone, Submit};
 use run::Run;
 
 /// How often loads check whether operations are due.
@@ -138,7 +138,7 @@ impl Loads {
         }
         if let Some(buffer) = done.request.data {
             let kept = self.buffers.push(buffer);
-            crate::invariant!(
+            invariant!(
                 kept.is_ok(),
                 "a disk returned more buffers than it was given"
             );

@@ -1,8 +1,8 @@
 //! The parameters of a load: operation, rate and duration.
 
-use crate::base::tenant::Tenant;
-use crate::base::time::Duration;
-use crate::net::packet::Endpoint;
+use rayos_base::tenant::Tenant;
+use rayos_base::time::Duration;
+use rayos_socket::packet::Endpoint;
 
 /// One hour.
 pub const SECONDS_MAX: u64 = 3_600;

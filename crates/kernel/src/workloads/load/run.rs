@@ -2,17 +2,17 @@
 
 use super::LoadView;
 use super::order::{DATAGRAM_BYTES, GPU_BYTES, LINE_BYTES, Order, READ_BYTES, Work};
-use crate::base::buffer::Buffer;
-use crate::base::capability::Ticket;
-use crate::base::disk::{DiskOperation, SECTOR_BYTES};
-use crate::base::fixed::Vec;
-use crate::base::time::Instant;
-use crate::base::token_bucket::TokenBucket;
-use crate::drivers::handlers::{Device, DeviceHandlers, InputKind, Operation};
-use crate::limits::{LOAD_BUFFERS_MAX, LOAD_TICKETS_MAX};
+use crate::handlers::{Device, DeviceHandlers, InputKind, Operation};
 use crate::net::outlet::Outlet;
 use crate::net::udp::UdpSocket;
-use crate::storage::io::{IoDone, IoRequest, IoTag, Owner, Priority, Submit};
+use rayos_base::buffer::Buffer;
+use rayos_base::capability::Ticket;
+use rayos_base::disk::{DiskOperation, SECTOR_BYTES};
+use rayos_base::fixed::Vec;
+use rayos_base::limits::{LOAD_BUFFERS_MAX, LOAD_TICKETS_MAX};
+use rayos_base::time::Instant;
+use rayos_base::token_bucket::TokenBucket;
+use rayos_block::{IoDone, IoRequest, IoTag, Owner, Priority, Submit};
 
 const READ_SECTORS: u64 = (READ_BYTES / SECTOR_BYTES) as u64;
 /// A load that is late catches up at most this fraction of a second at once: a 50th.
@@ -237,7 +237,7 @@ impl Run {
         if let Err((_, request)) = io.submit(now, request) {
             handlers.release(tenant, operation, ticket);
             let kept = request.data.map_or(Ok(()), |buffer| buffers.push(buffer));
-            crate::invariant!(
+            invariant!(
                 kept.is_ok(),
                 "a buffer that was taken has no place any more"
             );
@@ -245,7 +245,7 @@ impl Run {
         }
         if let Some(ticket) = ticket {
             let kept = self.read_tickets.push((sector, ticket));
-            crate::invariant!(kept.is_ok(), "more reads than buffers are under way");
+            invariant!(kept.is_ok(), "more reads than buffers are under way");
         }
         self.next_sector = sector + READ_SECTORS;
         Ok(())

@@ -1,15 +1,15 @@
 //! The turn of loads in a tick, and their entry in the roster.
 
 use super::{Loads, READ_BYTES};
-use crate::base::metric::Usage;
-use crate::base::subject::Subject;
-use crate::base::time::Instant;
-use crate::limits::LOAD_BUFFERS_MAX;
 use crate::net::network::Network;
 use crate::security::Security;
 use crate::storage::Storage;
 use crate::subsystem::{Around, Entry, Subsystem};
 use alloc::boxed::Box;
+use rayos_base::limits::LOAD_BUFFERS_MAX;
+use rayos_base::metric::Usage;
+use rayos_base::subject::Subject;
+use rayos_base::time::Instant;
 
 pub const ENTRY: Entry = Entry {
     commands: &[super::commands::ROWS],

@@ -2,13 +2,14 @@
 
 use super::options::TaskOptions;
 use super::{NamedTask, REAL_TIME_TASKS_MAX, RealTime, cores};
-use crate::base::time::Duration;
-use crate::sched::real_time::analysis::{Check, Test, analyze};
-use crate::sched::real_time::spec::{PERIOD_MAX, Resource, Spec, Work};
-use crate::sched::real_time::{CORE_TASKS_MAX, TaskId};
-use crate::subsystem::{Around, Failure};
+use crate::subsystem::Around;
 use crate::workloads::name::Name;
 use alloc::vec::Vec;
+use rayos_base::failure::Failure;
+use rayos_base::time::Duration;
+use rayos_realtime::analysis::{Check, Test, analyze};
+use rayos_realtime::spec::{PERIOD_MAX, Resource, Spec, Work};
+use rayos_realtime::{CORE_TASKS_MAX, TaskId};
 
 pub const NO_CORE: &str = "no such core; see cpu";
 

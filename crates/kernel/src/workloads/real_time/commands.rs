@@ -3,14 +3,15 @@
 use super::admission::{NO_CORE, online};
 use super::options::{PLACING, PROBE, ProbeOptions, TIMING, TaskOptions};
 use super::{Probe, RealTime, cores, reports};
-use crate::base::job::Order;
-use crate::base::report::Report;
-use crate::base::time::Duration;
-use crate::limits::CORES_MAX;
-use crate::sched::real_time::THREAD_METRIC;
-use crate::sched::real_time::spec::{Algorithm, PRIORITY_MAX, Resource, Spec, Strictness};
 use crate::subsystem::*;
 use crate::workloads::name::{self, Name};
+use rayos_base::job::Order;
+use rayos_base::limits::CORES_MAX;
+use rayos_base::options;
+use rayos_base::report::Report;
+use rayos_base::time::Duration;
+use rayos_realtime::THREAD_METRIC;
+use rayos_realtime::spec::{Algorithm, PRIORITY_MAX, Resource, Spec, Strictness};
 
 const NAME: Argument = required("NAME", Word::Text);
 const CORE: Argument = required(

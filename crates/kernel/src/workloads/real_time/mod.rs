@@ -9,22 +9,23 @@ mod options;
 mod reports;
 
 use super::containers::Containers;
-use super::guests::Guests;
 use super::name::Name;
-use crate::base::log::Level;
-use crate::base::measurement::Visit;
-use crate::base::metric::Usage;
-use crate::base::tenant::Tenant;
-use crate::base::time::{Duration, Instant};
-use crate::limits::{CORES_MAX, THREADS_MAX};
-use crate::sched::real_time::spec::{Spec, Strictness};
-use crate::sched::real_time::task::{Miss, Statistics};
-use crate::sched::real_time::{self, CORE_TASKS_MAX, RealTimeCores, TaskId};
+use super::vm::Guests;
 use crate::storage::Storage;
-use crate::subsystem::{Around, Entry, Reply, Subsystem};
+use crate::subsystem::{Around, Entry, Subsystem};
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
+use rayos_base::limits::{CORES_MAX, THREADS_MAX};
+use rayos_base::log::Level;
+use rayos_base::measurement::Visit;
+use rayos_base::metric::Usage;
+use rayos_base::oneshot::Reply;
+use rayos_base::tenant::Tenant;
+use rayos_base::time::{Duration, Instant};
+use rayos_realtime::spec::{Spec, Strictness};
+use rayos_realtime::task::{Miss, Statistics};
+use rayos_realtime::{CORE_TASKS_MAX, RealTimeCores, TaskId};
 
 limits! {
     /// Real-time tasks of a node; each has a thread.
@@ -38,7 +39,7 @@ const _: () = assert!(REAL_TIME_TASKS_MAX + 2 * CORES_MAX + 16 <= THREADS_MAX);
 
 pub const ENTRY: Entry = Entry {
     commands: &[commands::ROWS],
-    limits: &[OWN, real_time::OWN],
+    limits: &[OWN, rayos_realtime::OWN],
     ..Entry::of(|_| {
         Box::new(RealTime {
             reserve_percent: 10,

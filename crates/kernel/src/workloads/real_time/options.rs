@@ -1,14 +1,14 @@
 //! The options of `rt create`, `rt policy` and `rt latency`.
 
 use super::Client;
-use crate::base::quantity::parse_span;
-use crate::base::tenant::Tenant;
-use crate::sched::real_time::spec::{
+use crate::workloads::name::{self, Name};
+use rayos_base::failure::Failure;
+use rayos_base::options::{Choice, read};
+use rayos_base::quantity::parse_span;
+use rayos_base::tenant::Tenant;
+use rayos_realtime::spec::{
     Algorithm, NEVER, Nanos, PERIOD_MAX, PERIOD_MIN, PRIORITY_MAX, Resource, Spec, Strictness, Work,
 };
-use crate::subsystem::Failure;
-use crate::subsystem::options::{Choice, choices, read};
-use crate::workloads::name::{self, Name};
 
 const TIME: &str = "a time, such as 500us or 10ms";
 const DAY: Nanos = 86_400 * PERIOD_MAX;

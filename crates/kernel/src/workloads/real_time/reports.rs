@@ -3,15 +3,16 @@
 use super::admission::online;
 use super::options::TaskOptions;
 use super::{Client, NamedTask, RealTime, cores};
-use crate::base::report::{Report, Value};
-use crate::base::time::Duration;
-use crate::sched::real_time::analysis::{Check, Test};
-use crate::sched::real_time::spec::{Algorithm, PERIOD_MAX, Resource, Work};
-use crate::sched::real_time::task::Statistics;
-use crate::subsystem::{Around, Call, Failure};
+use crate::subsystem::{Around, Call};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
+use rayos_base::failure::Failure;
+use rayos_base::report::{Report, Value};
+use rayos_base::time::Duration;
+use rayos_realtime::analysis::{Check, Test};
+use rayos_realtime::spec::{Algorithm, PERIOD_MAX, Resource, Work};
+use rayos_realtime::task::Statistics;
 
 /// Of a longer computation, the middle is left out.
 const STEPS_SHOWN: usize = 6;

@@ -1,13 +1,13 @@
 //! `compress`, `mem frag` and `mem defrag`.
 
 use super::{ORDER, Policy, Reclaim};
-use crate::base::memory_settings::{CompressionLevel, OVERCOMMIT_PERCENT_MAX};
-use crate::base::report::{Report, Value};
-use crate::base::time::Duration;
-use crate::memory::compression::{self, KINDS, PAGE_BYTES};
-use crate::memory::control::{Fragmentation, control};
-use crate::memory::sweep::Aim;
 use crate::subsystem::*;
+use rayos_base::memory_settings::{CompressionLevel, OVERCOMMIT_PERCENT_MAX};
+use rayos_base::report::{Report, Value};
+use rayos_base::time::Duration;
+use rayos_platform::memory::compression::{self, KINDS, PAGE_BYTES};
+use rayos_platform::memory::control::{Fragmentation, control};
+use rayos_platform::memory::sweep::Aim;
 
 const PASS_LIMIT: Duration = Duration::from_secs(3600);
 /// A running program takes back some of its pages while they move, and each one spoils a block.

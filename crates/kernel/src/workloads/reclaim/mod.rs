@@ -10,16 +10,17 @@ pub use self::commands::defragment;
 
 use self::policy::Policy;
 use super::containers::Containers;
-use super::guests::Guests;
-use crate::base::job::Order;
-use crate::base::measurement::Visit;
-use crate::base::memory_settings::CompressionLevel;
-use crate::base::time::{Duration, Instant};
-use crate::memory::compression;
-use crate::memory::control::control;
-use crate::memory::sweep::{Aim, Swept};
-use crate::subsystem::{Answer, Around, Entry, Reply, Subsystem};
+use super::vm::Guests;
+use crate::subsystem::{Around, Entry, Subsystem};
 use alloc::boxed::Box;
+use rayos_base::job::Order;
+use rayos_base::measurement::Visit;
+use rayos_base::memory_settings::CompressionLevel;
+use rayos_base::oneshot::{Answer, Reply};
+use rayos_base::time::{Duration, Instant};
+use rayos_platform::memory::compression;
+use rayos_platform::memory::control::control;
+use rayos_platform::memory::sweep::{Aim, Swept};
 
 pub const ENTRY: Entry = Entry {
     commands: &[commands::ROWS],

@@ -1,8 +1,8 @@
 //! When cold pages are compressed before anybody has to wait for memory.
 
-use crate::base::time::Duration;
-use crate::memory::view::MemoryView;
 use core::fmt;
+use rayos_base::time::Duration;
+use rayos_platform::memory::view::MemoryView;
 
 const USUAL_PERCENT: u64 = 85;
 const USUAL_SECONDS: u64 = 60;

@@ -6,9 +6,6 @@ use super::state::{
     Crash, Migration, NodeNumber, Outcome, Plan, Replica, ReplicaId, State, Status, Template,
     address_of, port_of,
 };
-use crate::base::digest::Digest;
-use crate::base::time::{Duration, Instant};
-use crate::net::tcp::Tcp;
 use crate::workloads::containers::migration::Ticket;
 use crate::workloads::containers::printed::Printed;
 use crate::workloads::containers::{Container, ContainerState, Containers, Settings};
@@ -16,6 +13,9 @@ use crate::workloads::name::Name;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
+use rayos_base::digest::Digest;
+use rayos_base::time::{Duration, Instant};
+use rayos_tcp::Tcp;
 
 /// A program that fails at once must not count as ready before that.
 const READY_AFTER: Duration = Duration::from_millis(300);

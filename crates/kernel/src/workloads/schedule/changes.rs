@@ -5,17 +5,17 @@ use super::options::{Description, OPTIONS, is_unique};
 use super::records::{Wish, encode};
 use super::state::{Policy, Service, State, Strategy};
 use super::{REPLICAS_MAX, SCHEDULED_SERVICES_MAX, SERVED_REPLICAS_MAX, Scheduler};
-use crate::base::report::Report;
-use crate::base::subject::Subject;
-use crate::base::time::Duration;
-use crate::cluster::database::{self, Database, Update};
+use crate::cluster::kv::{self, Database, Update};
 use crate::storage::commands::files;
 use crate::subsystem::*;
 use crate::workloads::containers::{self, compose};
-use crate::workloads::guests;
+use crate::workloads::vm;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
+use rayos_base::report::Report;
+use rayos_base::subject::Subject;
+use rayos_base::time::Duration;
 
 /// Images may have to be read first.
 const LIMIT: Duration = Duration::from_secs(60);
@@ -51,7 +51,7 @@ pub fn offer(words: &[&str], offer: &mut dyn FnMut(&'static str)) {
 }
 
 fn offer_for_machine(_: &[&str], offer: &mut dyn FnMut(&'static str)) {
-    guests::settings::OPTIONS
+    vm::settings::OPTIONS
         .into_iter()
         .chain(OPTIONS)
         .for_each(offer);
@@ -64,7 +64,7 @@ pub fn state(around: &mut Around) -> &State {
 }
 
 pub async fn store(cx: &mut Cx, request: Update) -> Result<(), Failure> {
-    database::update(cx, request).await?;
+    kv::update(cx, request).await?;
     cx.with(|around, _| around.with(Scheduler::round));
     Ok(())
 }

@@ -6,12 +6,12 @@ use super::images::holders;
 use super::options::Description;
 use super::placement::Request;
 use super::state::{NodeNumber, Replica, Resources, Service, State, Status};
-use crate::base::report::{Report, Value};
 use crate::subsystem::*;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
+use rayos_base::report::{Report, Value};
 
 pub const SERVICE: Argument = required("SERVICE", Word::Text);
 

@@ -1,13 +1,13 @@
 //! Measures what this node has, and what its containers use.
 
 use super::state::Resources;
-use crate::base::time::{Duration, Instant};
 use crate::storage::Storage;
 use crate::subsystem::Around;
 use crate::workloads::containers::Containers;
-use crate::workloads::guests::Guests;
 use crate::workloads::name::Name;
+use crate::workloads::vm::Guests;
 use alloc::vec::Vec;
+use rayos_base::time::{Duration, Instant};
 
 const EVERY: Duration = Duration::from_secs(2);
 /// Use is rounded down to these, so that noise neither decides a placement nor causes a new plan.

@@ -5,20 +5,21 @@
 
 use super::records::{decode, encode};
 use super::state::{NodeNumber, State};
-use crate::base::digest::{Digest, Hex, sha256};
-use crate::base::heap::TryGrow;
-use crate::base::job::Order;
-use crate::base::log::Level;
-use crate::base::time::{Duration, Instant};
 use crate::cluster::Cluster;
-use crate::cluster::transport::Channel;
 use crate::storage::Storage;
-use crate::storage::files::{Act, FileWork};
-use crate::subsystem::{Answer, Around};
+use crate::subsystem::Around;
 use crate::workloads::containers::{Containers, IMAGE_FOLDER, image_path};
 use alloc::collections::BTreeSet;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
+use rayos_base::digest::{Digest, Hex, sha256};
+use rayos_base::heap::TryGrow;
+use rayos_base::job::Order;
+use rayos_base::log::Level;
+use rayos_base::oneshot::Answer;
+use rayos_base::time::{Duration, Instant};
+use rayos_fat::files::{Act, FileWork};
+use rayos_peer::Channel;
 use serde::{Deserialize, Serialize};
 
 /// Small enough not to hold up the leader's heartbeats behind it.

@@ -5,8 +5,8 @@
 //! in speed by more than a fifth.
 
 use super::state::{NodeNumber, Replica};
-use crate::base::time::{Duration, Instant};
 use alloc::collections::{BTreeMap, BTreeSet};
+use rayos_base::time::{Duration, Instant};
 
 pub const BEAT_EVERY: Duration = Duration::from_millis(500);
 const LEASE: Duration = Duration::from_secs(2);

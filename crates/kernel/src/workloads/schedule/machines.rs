@@ -7,14 +7,15 @@ use super::state::{
     Crash, Figures, Migration, NodeNumber, Outcome, Plan, Replica, ReplicaId, State, Status,
     UNCOUNTED,
 };
-use crate::base::digest::sha256;
-use crate::base::time::{Duration, Instant};
-use crate::subsystem::{Around, Failure};
-use crate::workloads::guests::Guests;
-use crate::workloads::guests::scheduled::{Leaving, MachineState};
-use crate::workloads::guests::settings::Settings;
+use crate::subsystem::Around;
+use crate::workloads::vm::Guests;
+use crate::workloads::vm::scheduled::{Leaving, MachineState};
+use crate::workloads::vm::settings::Settings;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::{String, ToString};
+use rayos_base::digest::sha256;
+use rayos_base::failure::Failure;
+use rayos_base::time::{Duration, Instant};
 
 /// A system that fails at once must not count as ready before that.
 const READY_AFTER: Duration = Duration::from_secs(1);

@@ -6,11 +6,12 @@ use super::planner::obstacle;
 use super::records::Wish;
 use super::state::{Ending, NodeNumber, Replica, State, UNCOUNTED};
 use super::{Scheduler, turn};
-use crate::base::report::{Report, Value};
-use crate::base::time::Duration;
 use crate::subsystem::*;
 use alloc::format;
 use alloc::string::ToString;
+use rayos_base::oneshot::question;
+use rayos_base::report::{Report, Value};
+use rayos_base::time::Duration;
 
 /// Other migrations may come first.
 const LIMIT: Duration = Duration::from_secs(120);

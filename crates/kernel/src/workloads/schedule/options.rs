@@ -2,12 +2,12 @@
 
 use super::SERVICE_OPTIONS_BYTES_MAX;
 use super::state::{Needs, Placement, Resources, Template};
-use crate::base::membership::parse_node;
-use crate::subsystem::{Failure, shown};
 use crate::workloads::containers::{Restart, Settings};
-use crate::workloads::{guests, name};
+use crate::workloads::{name, vm};
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
+use rayos_base::failure::{Failure, shown};
+use rayos_base::membership::parse_node;
 
 pub const OPTIONS: [&str; 7] = [
     "--replicas",
@@ -69,7 +69,7 @@ impl Description {
         let (of_machine, own): (Vec<&str>, Vec<_>) = words
             .iter()
             .partition(|it| it.contains('=') && !it.starts_with('-'));
-        let machine = guests::settings::Settings::parse(name, &of_machine)?;
+        let machine = vm::settings::Settings::parse(name, &of_machine)?;
         let mut options = own.iter().filter_map(|it| it.split('=').next());
         if let Some(other) = options.find(|it| it.starts_with('-') && !OPTIONS.contains(it)) {
             return Err(Failure::malformed(format_args!(

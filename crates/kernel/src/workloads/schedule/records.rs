@@ -5,12 +5,12 @@
 
 use super::lease::Leases;
 use super::state::{NodeNumber, NodeReport, Plan, Policy, ReplicaId, Service, State, Wishes};
-use crate::base::time::Instant;
-use crate::cluster::database::{Condition, Update};
-use crate::cluster::store::state::value::Hash;
+use crate::cluster::kv::{Condition, Update};
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use alloc::{format, vec};
+use rayos_base::time::Instant;
+use rayos_redis::state::value::Hash;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 

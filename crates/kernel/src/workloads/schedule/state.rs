@@ -2,13 +2,13 @@
 //!
 //! Each part has one kind of writer: commands write wishes, the leader writes the plan, every node its own report.
 
-use crate::base::digest::Digest;
-use crate::base::membership::is_on_cluster_network;
 pub use crate::workloads::containers::migration::{Figures, Outcome};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::net::{IpAddr, Ipv4Addr};
+use rayos_base::digest::Digest;
+use rayos_base::membership::is_on_cluster_network;
 use serde::{Deserialize, Serialize};
 
 pub type NodeNumber = u8;
@@ -104,7 +104,7 @@ pub enum Strategy {
 
 impl Strategy {
     pub const ALL: [Self; 4] = [Self::Balanced, Self::FirstFit, Self::BestFit, Self::BinPack];
-    pub const NAMES: [&'static str; 4] = crate::names!(Self::ALL);
+    pub const NAMES: [&'static str; 4] = names!(Self::ALL);
 
     pub const fn name(self) -> &'static str {
         match self {

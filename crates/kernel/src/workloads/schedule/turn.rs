@@ -9,21 +9,22 @@ use super::migrator::{Migrator, Mover};
 use super::records::{self, Reader};
 use super::state::{Migration, NodeNumber, NodeReport, Outcome, Plan, State, address_of, port_of};
 use super::{REPLICAS_MAX, SCHEDULED_SERVICES_MAX, planner};
-use crate::base::job::Order;
-use crate::base::log::Level;
-use crate::base::measurement::{Value, Visit, hand_out};
-use crate::base::metric::Usage;
-use crate::base::time::{Duration, Instant};
 use crate::cluster::Cluster;
-use crate::cluster::database::{Database, SystemResult, Update};
+use crate::cluster::kv::{Database, SystemResult, Update};
 use crate::net::directory::Listings;
 use crate::net::network::Network;
-use crate::net::packet::Endpoint;
-use crate::subsystem::{Answer, Around, Entry, Reply, Subsystem};
+use crate::subsystem::{Around, Entry, Subsystem};
 use alloc::boxed::Box;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::net::Ipv4Addr;
+use rayos_base::job::Order;
+use rayos_base::log::Level;
+use rayos_base::measurement::{Value, Visit, hand_out};
+use rayos_base::metric::Usage;
+use rayos_base::oneshot::{Answer, Reply};
+use rayos_base::time::{Duration, Instant};
+use rayos_socket::packet::Endpoint;
 
 pub const ENTRY: Entry = Entry {
     commands: &[

@@ -6,8 +6,8 @@
 //! writes have no cache, so that they take what the mechanics take.
 
 use super::Access;
-use rayos_kernel::base::disk::DiskOperation;
-use rayos_kernel::base::time::{Duration, Instant};
+use rayos_base::disk::DiskOperation;
+use rayos_base::time::{Duration, Instant};
 
 /// One turn.
 const TURN_NANOS: u64 = 60_000_000_000 / 7_200;
@@ -122,7 +122,7 @@ const fn turned(sectors: u64) -> Duration {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rayos_kernel::base::prng::Prng;
+    use rayos_base::prng::Prng;
 
     const SECTORS: u64 = 1 << 28;
 

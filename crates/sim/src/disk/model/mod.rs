@@ -10,8 +10,8 @@ mod solid_state;
 pub use hard_disk::HardDisk;
 pub use solid_state::SolidState;
 
-use rayos_kernel::base::disk::DiskOperation;
-use rayos_kernel::base::time::Instant;
+use rayos_base::disk::DiskOperation;
+use rayos_base::time::Instant;
 
 /// What a disk is asked for, as far as its time depends on it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

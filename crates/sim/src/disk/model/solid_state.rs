@@ -4,8 +4,8 @@
 //! over the link. There is no cache and no cleaning up, which real ones have.
 
 use super::Access;
-use rayos_kernel::base::disk::{DiskOperation, SECTOR_BYTES};
-use rayos_kernel::base::time::{Duration, Instant};
+use rayos_base::disk::{DiskOperation, SECTOR_BYTES};
+use rayos_base::time::{Duration, Instant};
 
 const CHANNELS: usize = 8;
 /// Pages go round the channels: 16 KiB.

@@ -1,9 +1,9 @@
 //! The work and the memory of commands.
 
 use super::{QUOTA, Store, TOO_MUCH_WORK, encode, numbered, transaction};
-use rayos_kernel::cluster::store::commands::{GROUPS, Keys};
-use rayos_kernel::cluster::store::entry::{Draft, Stamp, stamp};
-use rayos_kernel::cluster::store::resp::Protocol;
+use rayos_redis::commands::{GROUPS, Keys};
+use rayos_redis::entry::{Draft, Stamp, stamp};
+use rayos_redis::resp::Protocol;
 
 fn slow_pattern() -> String {
     format!("*[{}]", "b".repeat(250))

@@ -6,11 +6,11 @@ mod commands;
 mod connections;
 mod node;
 
-use rayos_kernel::base::time::Instant;
-use rayos_kernel::cluster::store::clients::Clients;
-use rayos_kernel::cluster::store::entry::{Stamp, stamp};
-use rayos_kernel::cluster::store::session::{Need, Node, Session};
-use rayos_kernel::cluster::store::state::State;
+use rayos_base::time::Instant;
+use rayos_redis::clients::Clients;
+use rayos_redis::entry::{Stamp, stamp};
+use rayos_redis::session::{Need, Node, Session};
+use rayos_redis::state::State;
 use rayos_sim::Heap;
 
 /// The quota of the data, and that of the clients, on a node with eight times as much free memory.

@@ -1,7 +1,7 @@
 //! A whole node, with clients over TCP.
 
 use super::{encode, numbered};
-use rayos_kernel::base::time::{Duration, Instant};
+use rayos_base::time::{Duration, Instant};
 use rayos_sim::peer::Peer;
 use rayos_sim::segment::Segment;
 use rayos_sim::{DiskSettings, Host, Settings, World};

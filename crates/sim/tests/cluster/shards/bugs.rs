@@ -3,10 +3,10 @@
 //! Each changes the calls of a node on the network into those that a node with the bug would send.
 
 use super::runs::{Tally, run};
-use rayos_kernel::cluster::database::Label;
-use rayos_kernel::cluster::database::shards::Message;
-use rayos_kernel::cluster::store::entry::{Draft, Entry};
-use rayos_kernel::cluster::store::sharding::{Blob, Blocks, Operation, Work};
+use rayos_kernel::cluster::kv::Label;
+use rayos_kernel::cluster::kv::shards::Message;
+use rayos_redis::entry::{Draft, Entry};
+use rayos_redis::sharding::{Blob, Blocks, Operation, Work};
 
 #[derive(Clone, Copy, Debug)]
 pub enum Bug {

@@ -2,14 +2,14 @@
 
 use super::node::{Disk, QUOTA, facts};
 use super::world::{Client, World, encode, finish};
-use rayos_kernel::base::prng::Prng;
-use rayos_kernel::base::time::Instant;
-use rayos_kernel::cluster::database::shards::{DTXN_MAX, Isolation, ShardError, ShardOrder};
-use rayos_kernel::cluster::raft::Change;
-use rayos_kernel::cluster::store::clients::Clients;
-use rayos_kernel::cluster::store::entry::{Stamp, stamp};
-use rayos_kernel::cluster::store::session::{Need, Session};
-use rayos_kernel::cluster::store::state::State;
+use rayos_base::prng::Prng;
+use rayos_base::time::Instant;
+use rayos_kernel::cluster::kv::shards::{DTXN_MAX, Isolation, ShardError, ShardOrder};
+use rayos_raft::Change;
+use rayos_redis::clients::Clients;
+use rayos_redis::entry::{Stamp, stamp};
+use rayos_redis::session::{Need, Session};
+use rayos_redis::state::State;
 use rayos_sim::transactions::Reply;
 use std::cell::RefCell;
 

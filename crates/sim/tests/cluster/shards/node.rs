@@ -1,16 +1,16 @@
 //! One node: the kernel's sessions, shards and Raft, with a log in memory.
 
-use rayos_kernel::base::crash_guard::CrashGuard;
-use rayos_kernel::base::time::{Duration, Instant};
-use rayos_kernel::cluster::database::Replica;
-use rayos_kernel::cluster::database::shards::{
+use rayos_base::crash_guard::CrashGuard;
+use rayos_base::time::{Duration, Instant};
+use rayos_kernel::cluster::kv::Replica;
+use rayos_kernel::cluster::kv::shards::{
     Moment, Outcome, Recovered, Setup, ShardError, Shards, SharedLog,
 };
-use rayos_kernel::cluster::raft::{NodeId, Raft, Settings, Start};
-use rayos_kernel::cluster::store::clients::Clients;
-use rayos_kernel::cluster::store::session::{self, Failure, Session};
-use rayos_kernel::cluster::store::state::State;
-use rayos_kernel::storage::log::{LogModel, Lsn};
+use rayos_raft::{NodeId, Raft, Settings, Start};
+use rayos_redis::clients::Clients;
+use rayos_redis::session::{self, Failure, Session};
+use rayos_redis::state::State;
+use rayos_wal::{LogModel, Lsn};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;

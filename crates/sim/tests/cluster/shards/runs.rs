@@ -2,10 +2,10 @@
 
 use super::bugs::Bug;
 use super::world::{Client, World, finish};
-use rayos_kernel::base::prng::Prng;
-use rayos_kernel::base::seeds::seeds;
-use rayos_kernel::base::time::Duration;
-use rayos_kernel::cluster::database::shards::ShardOrder;
+use rayos_base::prng::Prng;
+use rayos_base::seeds::seeds;
+use rayos_base::time::Duration;
+use rayos_kernel::cluster::kv::shards::ShardOrder;
 use rayos_sim::transactions::Workload;
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;

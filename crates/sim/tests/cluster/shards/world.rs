@@ -2,13 +2,13 @@
 
 use super::bugs::Bug;
 use super::node::{Disk, Node, Pipe};
-use rayos_kernel::base::prng::Prng;
-use rayos_kernel::base::time::{Duration, Instant};
-use rayos_kernel::cluster::database::shards::{Moment, ShardError, ShardOrder};
-use rayos_kernel::cluster::raft::NodeId;
-use rayos_kernel::cluster::store::sharding::Directory;
-use rayos_kernel::storage::log::Lsn;
+use rayos_base::prng::Prng;
+use rayos_base::time::{Duration, Instant};
+use rayos_kernel::cluster::kv::shards::{Moment, ShardError, ShardOrder};
+use rayos_raft::NodeId;
+use rayos_redis::sharding::Directory;
 use rayos_sim::transactions::{Connection, Reply};
+use rayos_wal::Lsn;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -302,9 +302,7 @@ impl Connection for Client<'_> {
 
 pub fn encode(lines: &str) -> Vec<u8> {
     let request = |line: &str| {
-        rayos_kernel::cluster::database::request(
-            &line.split(' ').map(str::as_bytes).collect::<Vec<_>>(),
-        )
+        rayos_kernel::cluster::kv::request(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>())
     };
     lines.lines().flat_map(request).collect()
 }

@@ -1,6 +1,6 @@
 //! Whole nodes with hostile clients over TCP.
 
-use rayos_kernel::base::time::Duration;
+use rayos_base::time::Duration;
 use rayos_sim::peer::Peer;
 use rayos_sim::segment::Segment;
 use rayos_sim::{DiskSettings, Host, Settings, World};

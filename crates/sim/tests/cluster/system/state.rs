@@ -1,12 +1,10 @@
 //! The system keyspace in the state machine: migration and the reserve.
 
-use rayos_kernel::cluster::store::clients::Clients;
-use rayos_kernel::cluster::store::entry::{self, Draft, FIRST_SYSTEM_CLIENT, Stamp};
-use rayos_kernel::cluster::store::resp::Protocol;
-use rayos_kernel::cluster::store::state::system::{
-    SystemError, SystemRequest, SystemResult, Update,
-};
-use rayos_kernel::cluster::store::state::{Executed, Restore, State};
+use rayos_redis::clients::Clients;
+use rayos_redis::entry::{self, Draft, FIRST_SYSTEM_CLIENT, Stamp};
+use rayos_redis::resp::Protocol;
+use rayos_redis::state::system::{SystemError, SystemRequest, SystemResult, Update};
+use rayos_redis::state::{Executed, Restore, State};
 
 const QUOTA: u64 = 400_000;
 

@@ -1,7 +1,7 @@
 //! Garbage at every kind of port, and floods of addresses.
 
 use super::site::{Host::Wire, *};
-use rayos_kernel::base::prng::Prng;
+use rayos_base::prng::Prng;
 
 const FRAMES: u64 = 100_000;
 

@@ -1,6 +1,6 @@
 //! What a node has again after a power cut.
 
-use rayos_kernel::base::time::Duration;
+use rayos_base::time::Duration;
 
 use super::site::{Host::Wire, *};
 

@@ -1,11 +1,11 @@
 //! Nodes with four cards each, and hosts that send what the test builds.
 
-use rayos_kernel::base::time::Duration;
-use rayos_kernel::net::checksum::checksum;
+use rayos_base::time::Duration;
 use rayos_kernel::net::network::Network;
 use rayos_kernel::net::transport::seal;
 use rayos_sim::segment::{Segment, SegmentPort};
 use rayos_sim::{DiskSettings, Settings, World};
+use rayos_socket::checksum::checksum;
 use serde_json::Value;
 use std::net::{Ipv4Addr, SocketAddrV4};
 

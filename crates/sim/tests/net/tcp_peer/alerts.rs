@@ -2,7 +2,7 @@
 
 use crate::net::tcp_peer::http::read;
 use crate::net::tcp_peer::lab::{Lab, PEER};
-use rayos_kernel::base::time::Duration;
+use rayos_base::time::Duration;
 use rayos_sim::DiskFaults;
 use serde_json::Value;
 

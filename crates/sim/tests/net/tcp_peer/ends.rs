@@ -2,8 +2,8 @@
 
 use crate::net::tcp_peer::lab::{Lab, socket};
 use crate::net::tcp_peer::talk::Talk;
-use rayos_kernel::base::service::Service;
-use rayos_kernel::base::time::Duration;
+use rayos_base::time::Duration;
+use rayos_kernel::config::service::Service;
 use smoltcp::socket::tcp::State;
 use std::net::SocketAddr;
 

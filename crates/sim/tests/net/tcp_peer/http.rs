@@ -1,7 +1,7 @@
 //! The kernel's web server and its client, which speak to a program of the peer.
 
 use crate::net::tcp_peer::lab::{LOSSES, Lab, PEER, SEEDS};
-use rayos_kernel::base::seeds::seeds;
+use rayos_base::seeds::seeds;
 use smoltcp::socket::tcp::{RecvError, Socket};
 
 const PORT: u16 = 80;

@@ -1,7 +1,7 @@
 //! A kernel and a peer on one wire, and all that a seed decides.
 
-use rayos_kernel::base::prng::Prng;
-use rayos_kernel::base::time::Duration;
+use rayos_base::prng::Prng;
+use rayos_base::time::Duration;
 use rayos_sim::framed::{Decoder, Event};
 use rayos_sim::peer::Peer;
 use rayos_sim::segment::{Faults, Segment};

@@ -2,9 +2,9 @@
 
 use crate::net::tcp_peer::lab::{LOSSES, Lab, SEEDS};
 use crate::net::tcp_peer::talk::Talk;
-use rayos_kernel::base::seeds::seeds;
-use rayos_kernel::base::service::Service;
-use rayos_kernel::base::time::Duration;
+use rayos_base::seeds::seeds;
+use rayos_base::time::Duration;
+use rayos_kernel::config::service::Service;
 
 const BYTES_MAX: u64 = 100_000;
 

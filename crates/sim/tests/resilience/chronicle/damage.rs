@@ -1,7 +1,7 @@
 //! Bits that flip in the log of the volumes: one costs nothing, and a loss is shown first.
 
 use crate::resilience::chronicle::desk::Desk;
-use rayos_kernel::base::disk::SECTOR_BYTES;
+use rayos_base::disk::SECTOR_BYTES;
 
 /// The log of the volumes on a disk of this size: an eighth of the log partition.
 const FIRST: usize = 2048 + (4 << 11);

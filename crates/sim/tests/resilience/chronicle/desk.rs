@@ -1,8 +1,8 @@
 //! A machine with a disk, at whose console somebody types.
 
-use rayos_kernel::base::disk::SECTOR_BYTES;
-use rayos_kernel::base::log::Level;
-use rayos_kernel::base::time::Duration;
+use rayos_base::disk::SECTOR_BYTES;
+use rayos_base::log::Level;
+use rayos_base::time::Duration;
 use rayos_kernel::subsystem::Machine as _;
 use rayos_sim::framed::Answer;
 use rayos_sim::{DiskSettings, Settings, World};

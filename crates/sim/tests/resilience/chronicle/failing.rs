@@ -1,8 +1,8 @@
 //! Disks that fail, or do not answer: nothing is taken twice, and nobody waits for ever.
 
 use crate::resilience::chronicle::desk::Desk;
-use rayos_kernel::base::log::Level;
-use rayos_kernel::base::time::Duration;
+use rayos_base::log::Level;
+use rayos_base::time::Duration;
 use rayos_kernel::subsystem::Machine as _;
 use rayos_sim::{DiskMood, World};
 

@@ -1,9 +1,9 @@
 //! What was done and said in earlier boots is known after a restart, and tampering is found.
 
 use crate::resilience::chronicle::desk::{Desk, MEBIBYTES};
-use rayos_kernel::base::disk::SECTOR_BYTES;
-use rayos_kernel::base::log::Level;
-use rayos_kernel::base::time::Duration;
+use rayos_base::disk::SECTOR_BYTES;
+use rayos_base::log::Level;
+use rayos_base::time::Duration;
 use rayos_kernel::subsystem::Machine as _;
 use rayos_sim::{DiskMood, DiskSettings, Settings, World};
 

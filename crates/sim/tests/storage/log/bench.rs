@@ -1,14 +1,14 @@
 //! A log behind the block layer on one simulated disk, and the model that watches it.
 
 use crate::storage::log::model::Model;
-use rayos_kernel::base::buffer::Buffer;
-use rayos_kernel::base::disk::{Disk, Disks, SECTOR_BYTES};
-use rayos_kernel::base::prng::Prng;
-use rayos_kernel::base::time::{Duration, Instant};
-use rayos_kernel::storage::io::{Memory, Queues};
-use rayos_kernel::storage::log::{Log, LogError, LogId, LogSetup, LogStateView, Lsn, ReadEnd};
-use rayos_kernel::storage::region::Region;
+use rayos_base::buffer::Buffer;
+use rayos_base::disk::{Disk, Disks, SECTOR_BYTES};
+use rayos_base::prng::Prng;
+use rayos_base::time::{Duration, Instant};
+use rayos_block::region::Region;
+use rayos_block::{Memory, Queues};
 use rayos_sim::{DiskModel, DiskSettings, SimDisk};
+use rayos_wal::{Log, LogError, LogId, LogSetup, LogStateView, Lsn, ReadEnd};
 
 /// Sectors of the region, in which everything is written twice, and of the longest batch.
 pub const REGION: u64 = 16 + 2 * 90;

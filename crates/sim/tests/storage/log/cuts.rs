@@ -1,8 +1,8 @@
 //! Power cuts: nothing that was acknowledged is lost, nothing is invented.
 
 use crate::storage::log::bench::{Bench, settings};
-use rayos_kernel::base::prng::Prng;
-use rayos_kernel::base::seeds::seeds;
+use rayos_base::prng::Prng;
+use rayos_base::seeds::seeds;
 use rayos_sim::SimDisk;
 
 /// A long life; after each thing that the disk has carried out, what a cut there would

@@ -1,11 +1,11 @@
 //! Disks that lie: the second copy makes up for it, and what both have lost is found.
 
 use crate::storage::log::bench::{Bench, settings};
-use rayos_kernel::base::prng::Prng;
-use rayos_kernel::base::seeds::seeds;
-use rayos_kernel::base::time::Duration;
-use rayos_kernel::storage::log::LogStateView;
+use rayos_base::prng::Prng;
+use rayos_base::seeds::seeds;
+use rayos_base::time::Duration;
 use rayos_sim::{DiskFaults, SimDisk};
+use rayos_wal::LogStateView;
 
 /// Lives with faults, rests until a seal is written, and opens what is there.
 fn reopened(seed: u64, faults: DiskFaults) -> Bench {

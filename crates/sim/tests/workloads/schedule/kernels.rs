@@ -1,6 +1,6 @@
 //! Three whole kernels: the node of an exclusive container is cut off or loses its power, again and again.
 
-use rayos_kernel::base::time::Duration;
+use rayos_base::time::Duration;
 use rayos_kernel::workloads::containers::Containers;
 use rayos_sim::segment::Segment;
 use rayos_sim::{DiskSettings, Settings, World, programs};

@@ -1,7 +1,7 @@
 //! Live migration between whole kernels, with nodes that fail at each stage of it.
 
 use super::kernels::empty_cluster;
-use rayos_kernel::base::time::Duration;
+use rayos_base::time::Duration;
 use rayos_kernel::cluster::Cluster;
 use rayos_kernel::workloads::containers::Containers;
 use rayos_sim::segment::{Faults, Segment};

@@ -1,7 +1,7 @@
 //! The kernel's planner and leases on nodes that crash, lag, are cut off, and disagree about who leads.
 
-use rayos_kernel::base::prng::Prng;
-use rayos_kernel::base::time::{Duration, Instant};
+use rayos_base::prng::Prng;
+use rayos_base::time::{Duration, Instant};
 use rayos_kernel::workloads::schedule::lease::{BEAT_EVERY, Duty, Leases};
 use rayos_kernel::workloads::schedule::migrator::{Migrator, Mover};
 use rayos_kernel::workloads::schedule::planner::next_plan;

@@ -1,8 +1,8 @@
 //! Seeded runs of the model: nothing runs twice or where it may not, and in the end every wish is met or cannot be.
 
 use super::model::{Bug, CAPACITY, Model, STEPS_PER_S};
-use rayos_kernel::base::prng::Prng;
-use rayos_kernel::base::seeds::seeds;
+use rayos_base::prng::Prng;
+use rayos_base::seeds::seeds;
 use rayos_kernel::workloads::schedule::planner::next_plan;
 use rayos_kernel::workloads::schedule::state::*;
 use rayos_sim::packing;

@@ -4,12 +4,13 @@
 
 use super::place::Place;
 use super::{files, volumes};
-use crate::storage::fat::FatError;
-use crate::storage::files::{Act, Files};
-use crate::storage::volumes::{BLOCK_BYTES, ObjectAct, Wish};
-use crate::subsystem::{Cx, Failure};
+use crate::subsystem::Cx;
 use alloc::vec::Vec;
+use rayos_base::failure::Failure;
+use rayos_fat::FatError;
+use rayos_fat::files::{Act, Files};
 use rayos_ssh::sftp::Attributes;
+use rayos_volumes::{BLOCK_BYTES, ObjectAct, Wish};
 
 /// Of one answer; clients ask for 32 KiB.
 const READ_BYTES_MAX: u64 = 64 * 1024;

@@ -1,14 +1,16 @@
 //! The exchange partition for SFTP.
 
-use crate::base::file_sink::{FileId, FileSink};
 use crate::storage::Storage;
 use crate::storage::commands::files::{is_ready, wish};
-use crate::storage::fat::FatError;
-use crate::storage::files::{Act, Files, listing};
-use crate::subsystem::{Answer, Cx, Failure, question};
+use crate::subsystem::Cx;
 use alloc::format;
 use alloc::string::ToString;
 use alloc::vec::Vec;
+use rayos_base::failure::Failure;
+use rayos_base::file_sink::{FileId, FileSink};
+use rayos_base::oneshot::{Answer, question};
+use rayos_fat::FatError;
+use rayos_fat::files::{Act, Files, listing};
 use rayos_ssh::sftp::{Attributes, Name};
 
 /// A listing begins anew when any directory changes meanwhile.

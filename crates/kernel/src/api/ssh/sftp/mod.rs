@@ -13,12 +13,14 @@ mod upload;
 mod volumes;
 
 use super::SSH_OPEN_FILES_MAX;
-use crate::base::time::{Duration, Instant};
-use crate::subsystem::{Answer, Around, Cx, Failure, SharedPipe};
+use crate::subsystem::{Around, Cx, SharedPipe};
 use alloc::rc::Rc;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::cell::RefCell;
+use rayos_base::failure::Failure;
+use rayos_base::oneshot::Answer;
+use rayos_base::time::{Duration, Instant};
 
 /// A session lasts as long as its client.
 const NO_LIMIT: Duration = Duration::from_secs(10 * 365 * 86_400);

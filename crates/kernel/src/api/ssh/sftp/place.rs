@@ -1,17 +1,18 @@
 //! What a path names, who may touch it, and what is done with names.
 
 use super::{files, volumes};
-use crate::base::subject::Subject;
-use crate::base::verdict::Verdict;
 use crate::storage::commands;
-use crate::storage::fat::FatError;
-use crate::storage::files::Act;
-use crate::storage::volumes::{self as pool, Key, ObjectAct, VolumeError};
-use crate::subsystem::{Cx, Failure, Wanted};
+use crate::subsystem::{Cx, Wanted};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
+use rayos_base::failure::Failure;
+use rayos_base::subject::Subject;
+use rayos_base::verdict::Verdict;
+use rayos_fat::FatError;
+use rayos_fat::files::Act;
 use rayos_ssh::sftp::{Attributes, Name, Status};
+use rayos_volumes::{self as pool, Key, ObjectAct, VolumeError};
 
 const FILES: &str = "files";
 const VOLUMES: &str = "volumes";

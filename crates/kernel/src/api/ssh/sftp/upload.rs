@@ -4,13 +4,14 @@
 
 use super::place::{Place, status_of, unsupported};
 use super::{files, volumes};
-use crate::storage::fat::FatError;
-use crate::storage::files::Act;
-use crate::storage::volumes::{BLOCK_BYTES, ObjectAct, Wish};
-use crate::subsystem::{Cx, Failure};
+use crate::subsystem::Cx;
 use alloc::string::String;
 use alloc::vec::Vec;
+use rayos_base::failure::Failure;
+use rayos_fat::FatError;
+use rayos_fat::files::Act;
 use rayos_ssh::sftp::{Mode, Status};
+use rayos_volumes::{BLOCK_BYTES, ObjectAct, Wish};
 
 const ONLY_WHOLE: &str = "files can only be written whole, from the beginning";
 

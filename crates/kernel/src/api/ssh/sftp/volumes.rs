@@ -1,17 +1,18 @@
 //! Volumes for SFTP: a block volume is a file, one with keys a directory.
 
 use super::place::{Place, directory};
-use crate::limits::VOLUME_KEY_MAX;
 use crate::storage::Storage;
 use crate::storage::commands::files::is_ready;
-use crate::storage::fat::FatError;
-use crate::storage::volumes::errands::{Found, Wish};
-use crate::storage::volumes::{self as pool, Key, Kind, ObjectAct, VolumeError};
-use crate::subsystem::{Cx, Failure};
+use crate::subsystem::Cx;
 use alloc::boxed::Box;
 use alloc::format;
 use alloc::vec::Vec;
+use rayos_base::failure::Failure;
+use rayos_base::limits::VOLUME_KEY_MAX;
+use rayos_fat::FatError;
 use rayos_ssh::sftp::Name;
+use rayos_volumes::errands::{Found, Wish};
+use rayos_volumes::{self as pool, Key, Kind, ObjectAct, VolumeError};
 
 fn file(name: &str, size_bytes: u64) -> Name {
     let mut file = directory(name);

@@ -9,14 +9,15 @@ use super::cores::ForwardingCore;
 use super::flows::FlowCache;
 use super::path::Path;
 use super::{CARDS, Fabric, ROUTED_CONNECTIONS_MAX};
-use crate::base::quantity::Quantity;
-use crate::base::report::{Report, Value};
-use crate::base::unit::Unit;
 use crate::net::network::Network;
-use crate::subsystem::{Around, Call, Failure, Then};
+use crate::subsystem::{Around, Call, Then};
 use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
+use rayos_base::failure::Failure;
+use rayos_base::quantity::Quantity;
+use rayos_base::report::{Report, Value};
+use rayos_base::unit::Unit;
 
 /// The heap that must be free for a fabric, a network or a mirror port.
 const NEEDED_BYTES: usize = 512 << 10;

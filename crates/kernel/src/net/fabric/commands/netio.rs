@@ -2,8 +2,6 @@
 
 use super::network::ON_OR_OFF;
 use super::{NO_MEMORY, RATE, check_memory, configure, fabric, parse_rate, words};
-use crate::base::report::Report;
-use crate::limits::FORWARDING_CORES_MAX;
 use crate::net::fabric::classes::{Class, LANE_MARKS, Pace};
 use crate::net::fabric::decide::Way;
 use crate::net::fabric::flows::CachedFlow;
@@ -11,17 +9,19 @@ use crate::net::fabric::port::NODE;
 use crate::net::fabric::queues::{ClassShare, Discipline};
 use crate::net::fabric::setup::NO_CARD;
 use crate::net::fabric::{CARDS, Fabric, POOL, PathCounters, bench};
-use crate::net::firewall::protocol_name;
 use crate::net::network::Network;
-use crate::net::packet::Endpoint;
-use crate::subsystem::options::{self, Choice, choices};
 use crate::subsystem::*;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
+use rayos_base::limits::FORWARDING_CORES_MAX;
+use rayos_base::options::{self, Choice};
+use rayos_base::report::Report;
+use rayos_firewall::protocol_name;
+use rayos_socket::packet::Endpoint;
 
 const PORT: Argument = required("PORT", Word::Text);
-const CLASSES: [&str; Class::ALL.len()] = crate::names!(Class::ALL);
+const CLASSES: [&str; Class::ALL.len()] = names!(Class::ALL);
 const CLASS: Argument = required("CLASS", Word::Keyword(&CLASSES));
 const SHAPE: Argument = any_number_of(
     "OPTION",

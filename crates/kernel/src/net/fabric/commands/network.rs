@@ -1,10 +1,6 @@
 //! `network`: creates virtual networks and changes them.
 
 use super::{RATE, check_memory, configure, parse_rate, tables, words};
-use crate::base::quantity::parse_span;
-use crate::base::report::Report;
-use crate::base::time::Duration;
-use crate::net::address::{Prefix, is_valid_source};
 use crate::net::fabric::PORT_FORWARDS_MAX;
 use crate::net::fabric::classes::Class;
 use crate::net::fabric::mirror::MirrorRing;
@@ -13,13 +9,17 @@ use crate::net::fabric::port::{PortKind, PortSettings};
 use crate::net::fabric::router::PortForward;
 use crate::net::fabric::setup::{NO_PORT, NetworkPlan, refuse_if};
 use crate::net::fabric::switch::NetworkState;
-use crate::net::packet::CLIENT_PORT_FIRST;
-use crate::net::packet::protocol::{TCP, UDP};
-use crate::subsystem::options::{self, Choice, choices};
 use crate::subsystem::*;
 use alloc::format;
 use alloc::vec::Vec;
 use core::net::{Ipv4Addr, SocketAddrV4};
+use rayos_base::options::{self, Choice};
+use rayos_base::quantity::parse_span;
+use rayos_base::report::Report;
+use rayos_base::time::Duration;
+use rayos_socket::address::{Prefix, is_valid_source};
+use rayos_socket::packet::CLIENT_PORT_FIRST;
+use rayos_socket::packet::protocol::{TCP, UDP};
 
 const NAME: Argument = required("NAME", Word::Text);
 const PORT: Argument = required("PORT", Word::Text);

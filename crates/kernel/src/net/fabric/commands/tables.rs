@@ -1,18 +1,19 @@
 //! What `network` shows.
 
 use super::fabric;
-use crate::base::report::{Report, Value};
-use crate::base::time::Instant;
 use crate::net::fabric::headers::Mac;
 use crate::net::fabric::port::SwitchPort;
 use crate::net::fabric::switch::{Switch, uplink_of};
 use crate::net::fabric::{Fabric, classes::Class};
-use crate::net::firewall::protocol_name;
 use crate::net::network::Network;
-use crate::subsystem::{Around, Call, Failure};
+use crate::subsystem::{Around, Call};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
+use rayos_base::failure::Failure;
+use rayos_base::report::{Report, Value};
+use rayos_base::time::Instant;
+use rayos_firewall::protocol_name;
 
 fn switches(around: &Around) -> impl Iterator<Item = (&Fabric, usize, &Switch)> {
     fabric(around).into_iter().flat_map(|fabric| {

@@ -1,9 +1,9 @@
 //! Clauses such as `level>=warn`, which choose records of the log.
 
-use crate::base::log::{Level, Record};
-use crate::base::quantity::parse_span;
-use crate::base::span::TraceId;
-use crate::base::time::{Duration, Instant};
+use rayos_base::log::{Level, Record};
+use rayos_base::quantity::parse_span;
+use rayos_base::span::TraceId;
+use rayos_base::time::{Duration, Instant};
 
 /// What completion offers.
 pub const OFFERED: &[&str] = &[

@@ -1,9 +1,9 @@
 //! A record as a line of JSON, or as one for people.
 
-use crate::base::json::Quoted;
-use crate::base::log::Record;
-use crate::base::wall_time::WallTime;
 use core::fmt;
+use rayos_base::json::Quoted;
+use rayos_base::log::Record;
+use rayos_base::wall_time::WallTime;
 
 pub struct JsonLine<'a> {
     pub record: &'a Record,

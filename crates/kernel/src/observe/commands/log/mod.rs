@@ -3,16 +3,16 @@
 mod filter;
 mod lines;
 
-use crate::base::fixed::Text;
-use crate::base::log::{Level, Log, Record};
-use crate::base::report::Report;
-use crate::base::report::Value;
-use crate::base::wall_time::WallTime;
-use crate::limits::LOG_RECORDS_MAX;
 use crate::observe::exporter::Exporter;
 use crate::subsystem::*;
 use filter::Filter;
 use lines::{JsonLine, TextLine};
+use rayos_base::fixed::Text;
+use rayos_base::limits::LOG_RECORDS_MAX;
+use rayos_base::log::{Level, Log, Record};
+use rayos_base::report::Report;
+use rayos_base::report::Value;
+use rayos_base::wall_time::WallTime;
 
 const LEVELS: &[&str] = &[
     Level::Critical.name(),

@@ -1,9 +1,9 @@
 //! A record or an audit entry as a syslog message (RFC 5424).
 
-use crate::base::log::{Level, Record};
-use crate::base::wall_time::WallTime;
 use crate::security::audit::{self, Entry};
 use core::fmt::{self, Display, Write};
+use rayos_base::log::{Level, Record};
+use rayos_base::wall_time::WallTime;
 
 /// Messages of a kernel, and log audit (RFC 5424, 6.2.1).
 const KERNEL: u8 = 0;

@@ -5,27 +5,28 @@
 
 mod line;
 
-use crate::base::fixed::{Text, Vec};
-use crate::base::log::{Levels, Record};
-use crate::base::report::Report;
-use crate::base::time::{Duration, Instant};
-use crate::net::datagram_sockets::{Datagrams, SocketId};
-use crate::net::dns::{Failure, Name};
-use crate::net::http::Host;
+use crate::clients::Outbound;
+use crate::clients::report::Unresolved;
 use crate::net::network::Network;
-use crate::net::packet::Endpoint;
-use crate::net::stream::ServicePorts;
-use crate::outbound::Outbound;
-use crate::outbound::report::Unresolved;
 use crate::security::Security;
 use crate::security::audit::Entry;
-use crate::subsystem::{Answer, Around, question};
+use crate::subsystem::Around;
 use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::String;
 use core::fmt;
 use core::net::{IpAddr, SocketAddr};
 pub use line::{Content, Message};
+use rayos_base::fixed::{Text, Vec};
+use rayos_base::log::{Levels, Record};
+use rayos_base::oneshot::{Answer, question};
+use rayos_base::report::Report;
+use rayos_base::time::{Duration, Instant};
+use rayos_dns::{Failure, Name};
+use rayos_http::Host;
+use rayos_socket::datagram::{Datagrams, SocketId};
+use rayos_socket::packet::Endpoint;
+use rayos_tcp::ServicePorts;
 
 const PORT: u16 = 514;
 const LINES_A_TICK: usize = 16;
@@ -219,7 +220,7 @@ impl Syslog {
                 content,
             };
             let kept = self.lines.push(format!("{message}"));
-            crate::invariant!(kept.is_ok(), "more messages were taken than fit");
+            invariant!(kept.is_ok(), "more messages were taken than fit");
         };
         let (record, entry) = &mut self.next;
         // The log is locked while it is looked at, so that is done first.

@@ -1,14 +1,14 @@
 //! What the webhook's receiver gets is what Alertmanager would have sent.
 
-use crate::base::alert_rule::{Rule, Severity};
-use crate::base::fixed::Text;
-use crate::base::time::{Duration, Instant};
-use crate::base::wall_clock::{TimeSource, WallClock};
-use crate::base::wall_time::WallTime;
+use crate::config::alert_rule::{Rule, Severity};
 use crate::observe::monitor::payload::Payload;
 use crate::observe::monitor::series::Change;
 use crate::observe::monitor::watcher::Event;
 use crate::observe::monitor::webhook::Notice;
+use rayos_base::fixed::Text;
+use rayos_base::time::{Duration, Instant};
+use rayos_base::wall_clock::{TimeSource, WallClock};
+use rayos_base::wall_time::WallTime;
 use std::string::{String, ToString};
 
 pub fn notice(number: u64, change: Change) -> Notice {

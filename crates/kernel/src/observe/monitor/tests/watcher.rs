@@ -1,12 +1,12 @@
 //! When an alert fires, when it ends, and when it must do neither.
 
-use crate::base::alert_rule::{Rule, Severity};
-use crate::base::histogram::Histogram;
-use crate::base::measurement::{Labels, Measurement, Value};
-use crate::base::time::{Duration, Instant};
+use crate::config::alert_rule::{Rule, Severity};
 use crate::observe::monitor::series::Phase;
 use crate::observe::monitor::watcher::{LOOK_EVERY, Origin, Watcher};
 use crate::observe::monitor::{ALERT_RULES_MAX, ALERT_SERIES_MAX};
+use rayos_base::histogram::Histogram;
+use rayos_base::measurement::{Labels, Measurement, Value};
+use rayos_base::time::{Duration, Instant};
 use std::format;
 use std::string::{String, ToString};
 use std::vec::Vec;

@@ -1,11 +1,11 @@
 //! What is posted when, and what comes of it.
 
 use super::payload::notice;
-use crate::base::time::{Duration, Instant};
-use crate::net::http::{FetchError, Fetched, Url};
 use crate::observe::monitor::ALERT_NOTICES_MAX;
 use crate::observe::monitor::series::Change;
 use crate::observe::monitor::webhook::Webhook;
+use rayos_base::time::{Duration, Instant};
+use rayos_http::{FetchError, Fetched, Url};
 
 fn at(seconds: u64) -> Instant {
     Instant::ZERO + Duration::from_secs(seconds)

@@ -1,7 +1,7 @@
 //! The facts for the compliance requirements, as plain data.
 
-use crate::base::digest::Digest;
-use crate::base::time::Instant;
+use rayos_base::digest::Digest;
+use rayos_base::time::Instant;
 
 /// A fact that is unknown is `None`, and so is the result of the requirement that needs it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]

@@ -18,10 +18,10 @@ pub use requirements::{Requirement, SECRET_BYTES_MIN, Standing};
 use super::AuditTrail;
 use super::event::Event;
 use super::words::{Kind, Level, Outcome, Verb};
-use crate::base::metric::Usage;
-use crate::base::time::{Duration, Instant};
-use crate::limits::COMPLIANCE_VIOLATIONS_MAX;
 use alloc::collections::VecDeque;
+use rayos_base::limits::COMPLIANCE_VIOLATIONS_MAX;
+use rayos_base::metric::Usage;
+use rayos_base::time::{Duration, Instant};
 
 /// The shortest time between two evaluations.
 const STEP_PERIOD_LEAST: Duration = Duration::from_secs(1);

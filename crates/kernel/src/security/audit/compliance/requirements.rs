@@ -1,9 +1,9 @@
 //! The built-in requirements: each evaluates a part of the facts.
 
 use super::facts::ComplianceFacts;
-use crate::base::time::{Duration, Instant};
 use crate::security::audit::anchors::{ANCHOR_ENTRIES, ANCHOR_PERIOD};
 use crate::security::audit::verification::VERIFY_PERIOD;
+use rayos_base::time::{Duration, Instant};
 
 /// The last verification may be as old as three periods.
 const VERIFIED_WITHIN: Duration = Duration::from_nanos(VERIFY_PERIOD.as_nanos() * 3);

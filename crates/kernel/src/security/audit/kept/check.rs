@@ -2,13 +2,13 @@
 
 use super::record::{EntryBytes, Record};
 use super::{Point, goes_on};
-use crate::base::digest::{Digest, Hex, sha256};
-use crate::base::fixed::Text;
-use crate::limits::AUDIT_TEXT_MAX;
 use crate::security::audit::chain::Chain;
 use crate::security::audit::entry::Link;
 use crate::security::audit::words::Verb;
 use core::fmt;
+use rayos_base::digest::{Digest, Hex, sha256};
+use rayos_base::fixed::Text;
+use rayos_base::limits::AUDIT_TEXT_MAX;
 
 /// A summary of the stored trail, collected without verifying hashes.
 #[derive(Clone, Copy, Default, Debug)]

@@ -1,11 +1,11 @@
 //! The encoding of the records on disk.
 
 use super::Point;
-use crate::base::digest::Digest;
-use crate::base::fixed::Vec;
-use crate::base::time::Instant;
 use crate::security::audit::chain::Sealed;
 use crate::security::audit::entry::{ENCODED_BYTES_MAX, Link};
+use rayos_base::digest::Digest;
+use rayos_base::fixed::Vec;
+use rayos_base::time::Instant;
 
 const BEGINNING: u8 = b'B';
 const ENTRY: u8 = b'E';
@@ -92,7 +92,7 @@ pub fn entry(sealed: &Sealed) -> RecordBytes {
 
 fn put(bytes: &mut RecordBytes, part: &[u8]) {
     let kept = bytes.extend_from_slice(part);
-    crate::invariant!(kept.is_ok(), "a record of the trail is longer than planned");
+    invariant!(kept.is_ok(), "a record of the trail is longer than planned");
 }
 
 fn parse_point(bytes: &[u8]) -> Option<Point> {

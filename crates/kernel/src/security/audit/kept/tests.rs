@@ -2,9 +2,9 @@
 
 use super::record::EntryBytes;
 use super::{KeptCheck, KeptFinding, Past, Point, Record, beginning, entry};
-use crate::base::digest::sha256;
-use crate::base::time::Instant;
 use crate::security::audit::{AuditTrail, Event};
+use rayos_base::digest::sha256;
+use rayos_base::time::Instant;
 use std::vec::Vec;
 
 type Records = Vec<Vec<u8>>;

@@ -5,11 +5,11 @@ mod ring;
 mod tampering;
 
 use super::*;
-use crate::base::prng::Prng;
-use crate::base::subject::Subject;
-use crate::base::time::Duration;
 use alloc::string::String;
 use alloc::vec::Vec;
+use rayos_base::prng::Prng;
+use rayos_base::subject::Subject;
+use rayos_base::time::Duration;
 
 pub fn at(millis: u64) -> Instant {
     Instant::ZERO + Duration::from_millis(millis)

@@ -1,11 +1,11 @@
 //! Filters, records of devices, anchors, and verifications that run in slices.
 
 use super::*;
-use crate::base::report::Report;
-use crate::base::tenant::Tenant;
-use crate::drivers::handlers::{Operation, Resource};
-use crate::subsystem::question;
+use crate::handlers::{Operation, Resource};
 use alloc::boxed::Box;
+use rayos_base::oneshot::question;
+use rayos_base::report::Report;
+use rayos_base::tenant::Tenant;
 
 fn tenant(number: usize) -> Tenant {
     Tenant::new(number).expect("there is that tenant")

@@ -1,7 +1,7 @@
 //! Verification finds every kind of tampering, and names the entry.
 
 use super::*;
-use crate::base::digest::Digest;
+use rayos_base::digest::Digest;
 
 /// A trail outside of the kernel, to be broken.
 #[derive(Clone)]

@@ -1,12 +1,12 @@
 //! CGI 1.1 (RFC 3875): requests become variables, output becomes a response.
 
-use crate::base::heap::TryGrow;
-use crate::limits::HTTP_HEADERS_MAX;
-use crate::net::http::{Problem, RequestHead, Status, unescape};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::net::IpAddr;
+use rayos_base::heap::TryGrow;
+use rayos_base::limits::HTTP_HEADERS_MAX;
+use rayos_http::{Problem, RequestHead, Status, unescape};
 use serde::{Deserialize, Serialize};
 
 /// The node frames messages itself, so these are passed on in neither direction.

@@ -3,14 +3,12 @@
 //! Limits: `body_bytes_max`; `TIMEOUT` for a head, and for each piece of a body or a response.
 
 use super::cgi::{self, Delivery};
-use crate::base::heap::TryGrow;
-use crate::base::time::{Duration, Instant};
-use crate::net::http::{
-    BAD_CHUNK, Chunked, Framing, Method, Problem, Status, find_end, parse_head,
-};
-use crate::workloads::wasi::Connection;
 use alloc::string::String;
 use alloc::vec::Vec;
+use rayos_base::heap::TryGrow;
+use rayos_base::time::{Duration, Instant};
+use rayos_http::{BAD_CHUNK, Chunked, Framing, Method, Problem, Status, find_end, parse_head};
+use rayos_wasi::Connection;
 use serde::{Deserialize, Serialize};
 
 const TIMEOUT: Duration = Duration::from_secs(10);

@@ -10,13 +10,13 @@ mod client;
 
 use self::client::Client;
 use super::program::{Running, Turn, slice};
-use crate::base::time::{Duration, Instant};
-use crate::net::http::{DateLine, Problem, Status};
-use crate::workloads::wasi::{Descriptors, World};
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::format;
 use alloc::vec::Vec;
+use rayos_base::time::{Duration, Instant};
+use rayos_http::{DateLine, Problem, Status};
+use rayos_wasi::{Descriptors, World};
 
 const RUN_TIME_MAX: Duration = Duration::from_secs(10);
 /// Beyond that, requests are refused until clients have taken their responses.

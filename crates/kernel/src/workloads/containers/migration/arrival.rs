@@ -3,10 +3,8 @@
 //! Invariant: the program's entry is not called before `Go`.
 
 use super::saved::SavedContainer;
-use super::transit::Transit;
 use super::wire::{Message, UNEXPECTED, VERSION, bulk, decode};
 use super::{ENDED, Outcome, Transfer};
-use crate::cluster::bulk::BulkService;
 use crate::net::network::Network;
 use crate::subsystem::Around;
 use crate::workloads::containers::container::{Container, State};
@@ -14,6 +12,8 @@ use crate::workloads::containers::program::Trouble;
 use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::ToString;
+use rayos_peer::bulk::BulkService;
+use rayos_wasi::transit::Transit;
 
 pub enum Arrival {
     /// Its program is being loaded.

@@ -2,17 +2,17 @@
 //!
 //! Invariant: before `Go`, any failure lets the program go on here; after it, nothing does.
 
-use super::pages::Scanner;
 use super::saved::SavedLinks;
-use super::transit::{Goal, Transit};
 use super::wire::{Message, UNEXPECTED, VERSION};
 use super::{ENDED, Figures, Outcome, SHORT_OF_MEMORY, Transfer};
-use crate::base::time::{Duration, Instant};
 use crate::net::network::Network;
 use crate::subsystem::Around;
 use crate::workloads::containers::container::{Container, State};
 use crate::workloads::containers::program::Trouble;
 use alloc::boxed::Box;
+use rayos_base::time::{Duration, Instant};
+use rayos_wasi::pages::Scanner;
+use rayos_wasi::transit::{Goal, Transit};
 
 /// After a pass with no more than these, the program is stopped.
 const FEW_PAGES: usize = 8;

@@ -1,6 +1,6 @@
 //! Shows an instance of the interpreter to a migration.
 
-use super::transit::Innards;
+use rayos_wasi::transit::Innards;
 use wasmi::{AsContextMut, Instance, Val};
 
 /// An instance with its store.

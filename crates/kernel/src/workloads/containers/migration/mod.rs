@@ -10,9 +10,7 @@ mod departure;
 pub(super) mod interpreted;
 #[cfg(target_os = "none")]
 pub(super) mod native;
-mod pages;
 pub mod saved;
-pub(super) mod transit;
 pub mod wire;
 
 use self::arrival::Arrival;
@@ -23,8 +21,6 @@ use super::container::{Body, Container};
 use super::printed::Printed;
 use super::probe::Probes;
 use super::program::Trouble;
-use crate::base::membership::is_on_cluster_network;
-use crate::base::time::Instant;
 use crate::cluster::Cluster;
 use crate::net::network::Network;
 use crate::subsystem::Around;
@@ -32,6 +28,8 @@ use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::net::IpAddr;
+use rayos_base::membership::is_on_cluster_network;
+use rayos_base::time::Instant;
 use serde::{Deserialize, Serialize};
 
 const ENDED: &str = "the container has stopped";
@@ -153,7 +151,7 @@ impl Container {
         let is_prepared = self
             .program
             .as_ref()
-            .is_some_and(|it| it.exports(transit::STATE));
+            .is_some_and(|it| it.exports(rayos_wasi::transit::STATE));
         self.volumes.is_empty() && (self.settings.is_handler || is_prepared)
     }
 

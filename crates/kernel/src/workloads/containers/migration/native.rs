@@ -1,6 +1,6 @@
 //! Shows an instance of a compiled program to a migration.
 
-use super::transit::Innards;
+use rayos_wasi::transit::Innards;
 use wasmtime::{AsContextMut, Instance, Val};
 
 /// An instance with its store.

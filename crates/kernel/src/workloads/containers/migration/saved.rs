@@ -1,22 +1,22 @@
 //! All of a stopped container but its memory, as plain data.
 
-use super::transit::{Goal, SavedCall};
 use super::wire::{COPIES, encode};
-use crate::base::time::Instant;
 use crate::net::network::Network;
-use crate::net::packet::Endpoint;
-use crate::net::tcp::{SavedConnection, SavedPort, Tcp};
 use crate::subsystem::Around;
 use crate::workloads::containers::container::{Body, Container};
 use crate::workloads::containers::handler::Clients;
 use crate::workloads::containers::links::{Link, Links};
 use crate::workloads::containers::pipe::Pipe;
 use crate::workloads::containers::program::{Instance, Trouble};
-use crate::workloads::wasi::{Dial, Errno, SavedWorld};
 use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::net::IpAddr;
+use rayos_base::time::Instant;
+use rayos_socket::packet::Endpoint;
+use rayos_tcp::{SavedConnection, SavedPort, Tcp};
+use rayos_wasi::transit::{Goal, SavedCall};
+use rayos_wasi::{Dial, Errno, SavedWorld};
 use serde::{Deserialize, Serialize};
 
 /// What `Container::save` writes.

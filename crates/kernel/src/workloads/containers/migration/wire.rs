@@ -1,12 +1,12 @@
 //! What two nodes say to each other while a container migrates.
 
-use super::pages::Batch;
 use crate::cluster::Cluster;
-use crate::cluster::bulk::{Bulk, BulkId, BulkService};
 use crate::subsystem::Around;
 use crate::workloads::containers::program::Trouble;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
+use rayos_peer::bulk::{Bulk, BulkId, BulkService};
+use rayos_wasi::pages::Batch;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 

@@ -1,0 +1,150 @@
+//! The event log of capabilities: grants, delegations, ends and checks.
+//!
+//! Limits: `CAPABILITY_EVENTS_MAX`; the oldest are dropped.
+//! Equal checks with the same result within a second are merged, so a flood of them cannot
+//! push out other events. The fast check records no events; it only counts
+//! (`Grants::passes`).
+
+use super::{Capability, CapabilitySet};
+use crate::limits::CAPABILITY_EVENTS_MAX;
+use crate::metric::Usage;
+use crate::sparse::Sparse;
+use crate::subject::Subject;
+use crate::time::{Duration, Instant};
+use alloc::collections::VecDeque;
+
+const MERGE_WITHIN: Duration = Duration::from_secs(1);
+/// A check passes or fails.
+const RESULTS: usize = 2;
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum EventKind {
+    Grant,
+    Revoke,
+    Delegate,
+    Expire,
+    CheckPass,
+    CheckFail,
+}
+
+impl EventKind {
+    pub const ALL: [Self; 6] = [
+        Self::Grant,
+        Self::Revoke,
+        Self::Delegate,
+        Self::Expire,
+        Self::CheckPass,
+        Self::CheckFail,
+    ];
+
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Grant => "GRANT",
+            Self::Revoke => "REVOKE",
+            Self::Delegate => "DELEGATE",
+            Self::Expire => "EXPIRE",
+            Self::CheckPass => "CHECK_PASS",
+            Self::CheckFail => "CHECK_FAIL",
+        }
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Event {
+    pub at: Instant,
+    pub kind: EventKind,
+    /// The holder of the right, or the subject of the check.
+    pub subject: Subject,
+    pub capabilities: CapabilitySet,
+    /// The number of the grant or delegation (of merged checks, the latest one's); `None` for
+    /// standing capabilities and failed checks.
+    pub right: Option<u64>,
+    /// Who did it; `None` for expiry and checks.
+    pub by: Option<Subject>,
+    /// The number of merged checks.
+    pub times: u64,
+}
+
+pub struct Events {
+    ring: VecDeque<Event>,
+    forgotten: u64,
+    /// The number of the latest check of each subject, capability and result, plus one.
+    newest: Sparse<[[u64; RESULTS]; Capability::ALL.len()]>,
+    counts: [u64; EventKind::ALL.len()],
+}
+
+impl Events {
+    pub fn new() -> Self {
+        Self {
+            ring: VecDeque::with_capacity(CAPABILITY_EVENTS_MAX),
+            forgotten: 0,
+            newest: Sparse::default(),
+            counts: [0; EventKind::ALL.len()],
+        }
+    }
+
+    pub fn push(&mut self, event: Event) {
+        self.counts[event.kind as usize] += event.times;
+        if self.ring.len() == CAPABILITY_EVENTS_MAX {
+            self.ring.pop_front();
+            self.forgotten += 1;
+        }
+        self.ring.push_back(event);
+    }
+
+    /// Records a check; merges it with the previous equal one if that is recent.
+    pub fn on_check(
+        &mut self,
+        at: Instant,
+        subject: Subject,
+        capability: Capability,
+        has_passed: bool,
+        right: Option<u64>,
+    ) {
+        let kind = match has_passed {
+            true => EventKind::CheckPass,
+            false => EventKind::CheckFail,
+        };
+        let place = (subject.index(), capability.index(), usize::from(has_passed));
+        let newest = self.newest[place.0][place.1][place.2];
+        let number = newest.checked_sub(1 + self.forgotten);
+        let event = number.and_then(|number| self.ring.get_mut(number as usize));
+        if let Some(event) = event
+            && at.since(event.at) < MERGE_WITHIN
+        {
+            event.times += 1;
+            event.right = right;
+            self.counts[kind as usize] += 1;
+            return;
+        }
+        self.push(Event {
+            at,
+            kind,
+            subject,
+            capabilities: capability.into(),
+            right,
+            by: None,
+            times: 1,
+        });
+        let number = self.forgotten + self.ring.len() as u64;
+        self.newest[place.0][place.1][place.2] = number;
+    }
+
+    /// Oldest first.
+    pub fn iter(&self) -> impl ExactSizeIterator<Item = &Event> {
+        self.ring.iter()
+    }
+
+    pub const fn forgotten(&self) -> u64 {
+        self.forgotten
+    }
+
+    /// Events of a kind since boot, including merged ones.
+    pub const fn count(&self, kind: EventKind) -> u64 {
+        self.counts[kind as usize]
+    }
+
+    pub fn usage(&self) -> Usage {
+        usage!(CAPABILITY_EVENTS_MAX, used: self.ring.len()).ring()
+    }
+}

@@ -1,0 +1,97 @@
+//! Where cores have waited for a lock that another one held.
+//!
+//! Limits: `LOCK_SITES_MAX` places in the source; waits at others are counted together.
+
+use crate::limits::LOCK_SITES_MAX;
+use crate::time::{Duration, Instant};
+use core::panic::Location;
+use core::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use spin::Once;
+
+struct Site {
+    place: Once<&'static Location<'static>>,
+    waits: AtomicU64,
+    nanos: AtomicU64,
+    longest_nanos: AtomicU64,
+}
+
+/// The last one is for those that find no room.
+static SITES: [Site; LOCK_SITES_MAX + 1] = [const {
+    Site {
+        place: Once::new(),
+        waits: AtomicU64::new(0),
+        nanos: AtomicU64::new(0),
+        longest_nanos: AtomicU64::new(0),
+    }
+}; LOCK_SITES_MAX + 1];
+
+static CLOCK: Once<fn() -> Instant> = Once::new();
+
+/// What happened at one place, since boot.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct LockWaits {
+    /// `None` for all that found no room.
+    pub place: Option<&'static Location<'static>>,
+    pub waits: u64,
+    pub waited: Duration,
+    pub longest: Duration,
+}
+
+/// Waits are timed from now on.
+pub fn set_clock(clock: fn() -> Instant) {
+    CLOCK.call_once(|| clock);
+}
+
+/// Waits for something, and notes how long that took.
+#[cold]
+pub fn wait<R>(place: &'static Location<'static>, wait: impl FnOnce() -> R) -> R {
+    let Some(clock) = CLOCK.get() else {
+        return wait();
+    };
+    let start = clock();
+    let result = wait();
+    note(place, clock().since(start));
+    result
+}
+
+fn note(place: &'static Location<'static>, waited: Duration) {
+    let is_its = |site: &&Site| *site.place.call_once(|| place) == place;
+    let site = SITES[..LOCK_SITES_MAX].iter().find(is_its);
+    let site = site.unwrap_or(&SITES[LOCK_SITES_MAX]);
+    let nanos = waited.as_nanos();
+    site.waits.fetch_add(1, Relaxed);
+    site.nanos.fetch_add(nanos, Relaxed);
+    site.longest_nanos.fetch_max(nanos, Relaxed);
+}
+
+pub fn sites() -> impl Iterator<Item = LockWaits> {
+    let used = SITES.iter().filter(|site| site.waits.load(Relaxed) > 0);
+    used.map(|site| LockWaits {
+        place: site.place.get().copied(),
+        waits: site.waits.load(Relaxed),
+        waited: Duration::from_nanos(site.nanos.load(Relaxed)),
+        longest: Duration::from_nanos(site.longest_nanos.load(Relaxed)),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn waits_are_told_apart_by_their_place() {
+        let (here, there) = (Location::caller(), there());
+        for (place, millis) in [(here, 1), (there, 5), (here, 2)] {
+            note(place, Duration::from_millis(millis));
+        }
+        let at = |place| sites().find(|site| site.place == Some(place)).unwrap();
+        let (here, there) = (at(here), at(there));
+        assert_eq!((here.waits, there.waits), (2, 1));
+        assert_eq!(here.waited, Duration::from_millis(3));
+        assert_eq!(here.longest, Duration::from_millis(2));
+    }
+
+    fn there() -> &'static Location<'static> {
+        Location::caller()
+    }
+}

@@ -1,0 +1,79 @@
+//! Breaks crash loops: work that crashed the kernel twice is not run again.
+//!
+//! A kernel that panics or hangs saves the counts next to its crash record, and the next boot loads them. A clean
+//! reboot or a power cycle forgets them. That is how an operator retries, and it costs at most two more crashes.
+
+use crate::crc32::crc32;
+use core::sync::atomic::{AtomicU64, Ordering::Relaxed, Ordering::SeqCst, compiler_fence};
+
+/// One crash may have had another cause.
+const CRASHES_MAX: usize = 2;
+/// A log may hold several bad entries, since clients retry.
+const HISTORY: usize = 64;
+const IDLE: u64 = 0;
+/// A checksum and the history.
+pub const RECORD_BYTES: usize = 4 + 8 * HISTORY;
+
+/// Uses atomics, because the panic handler cannot take a lock.
+pub struct CrashGuard {
+    running: AtomicU64,
+    /// What was running when earlier kernels crashed, the newest first.
+    history: [AtomicU64; HISTORY],
+    failpoint: Option<fn(&[u8])>,
+}
+
+impl CrashGuard {
+    /// Simulations inject crashes through `failpoint`, which sees the input of all guarded work.
+    pub const fn new(failpoint: Option<fn(&[u8])>) -> Self {
+        Self {
+            running: AtomicU64::new(IDLE),
+            history: [const { AtomicU64::new(IDLE) }; HISTORY],
+            failpoint,
+        }
+    }
+
+    /// Runs `work` unless it has crashed too often. `id` is not 0, and is the same in every boot.
+    pub fn run<T>(&self, id: u64, input: &[u8], work: impl FnOnce() -> T) -> Option<T> {
+        if self.crashes().filter(|it| *it == id).count() >= CRASHES_MAX {
+            return None;
+        }
+        self.running.store(id, Relaxed);
+        // An exception or the watchdog may interrupt `work` anywhere.
+        compiler_fence(SeqCst);
+        if let Some(failpoint) = self.failpoint {
+            failpoint(input);
+        }
+        let result = work();
+        compiler_fence(SeqCst);
+        self.running.store(IDLE, Relaxed);
+        Some(result)
+    }
+
+    fn crashes(&self) -> impl Iterator<Item = u64> {
+        let ids = self.history.iter().map(|id| id.load(Relaxed));
+        ids.take_while(|id| *id != IDLE)
+    }
+
+    /// The record for the next boot, which blames the running work for this crash.
+    pub fn save(&self) -> [u8; RECORD_BYTES] {
+        let mut record = [0; RECORD_BYTES];
+        let (checksum, slots) = record.split_at_mut(4);
+        let running = Some(self.running.load(Relaxed)).filter(|id| *id != IDLE);
+        let ids = running.into_iter().chain(self.crashes());
+        for (slot, id) in slots.as_chunks_mut().0.iter_mut().zip(ids) {
+            *slot = id.to_le_bytes();
+        }
+        checksum.copy_from_slice(&crc32(slots).to_le_bytes());
+        record
+    }
+
+    /// Ignores memory that `save` has not written.
+    pub fn load(&self, record: &[u8; RECORD_BYTES]) {
+        let (checksum, slots) = record.split_at(4);
+        if checksum == crc32(slots).to_le_bytes() {
+            for (id, slot) in self.history.iter().zip(slots.as_chunks().0) {
+                id.store(u64::from_le_bytes(*slot), Relaxed);
+            }
+        }
+    }
+}

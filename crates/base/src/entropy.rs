@@ -1,0 +1,132 @@
+//! The kernel's random number generator and its entropy sources.
+//!
+//! Invariant: a `SystemRng` exists only after a source has delivered a full seed, so drawing from it cannot fail.
+
+use crate::csprng::{Csprng, Seed};
+use crate::time::Instant;
+use alloc::vec::Vec;
+
+/// A device that makes random bytes, with some of them kept ready.
+pub trait EntropySource {
+    /// Fills `bytes` with fresh ones, or none of them when it has not so many ready.
+    fn take(&mut self, bytes: &mut [u8]) -> bool;
+
+    fn view(&self) -> EntropyView;
+}
+
+#[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
+pub struct EntropyView {
+    pub ready_bytes: usize,
+    pub received_bytes: u64,
+    pub given_bytes: u64,
+    /// Times that fewer bytes were ready than were wanted.
+    pub refused: u64,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum SeedSource {
+    Rdseed,
+    Rdrand,
+    Virtio,
+    Jitter,
+    Tpm,
+    Disk,
+}
+
+impl SeedSource {
+    /// Cheap enough to be read for every request.
+    const FAST: [Self; 3] = [Self::Rdseed, Self::Rdrand, Self::Virtio];
+
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Rdseed => "rdseed",
+            Self::Rdrand => "rdrand",
+            Self::Virtio => "virtio-rng",
+            Self::Jitter => "jitter",
+            Self::Tpm => "tpm",
+            Self::Disk => "disk",
+        }
+    }
+}
+
+pub struct SystemRng {
+    generator: Csprng,
+    sources: Vec<SeedSource>,
+}
+
+impl SystemRng {
+    /// Returns `None` if no source delivers a seed.
+    pub fn new(mut read: impl FnMut(SeedSource) -> Option<Seed>) -> Option<Self> {
+        let mut rng = Self {
+            generator: Csprng::new([0; 32]),
+            sources: Vec::new(),
+        };
+        rng.poll(&SeedSource::FAST, &mut read);
+        rng.poll(&[SeedSource::Jitter], read);
+        (!rng.sources.is_empty()).then_some(rng)
+    }
+
+    /// Ignores a seed with a repeated word: faulty processors report success and return all zeros or all ones.
+    pub fn reseed(&mut self, source: SeedSource, seed: &Seed) {
+        let words = seed.as_chunks::<8>().0;
+        if (1..words.len()).any(|index| words[..index].contains(&words[index])) {
+            return;
+        }
+        self.generator.reseed(seed);
+        if !self.sources.contains(&source) {
+            self.sources.push(source);
+        }
+    }
+
+    fn poll(&mut self, sources: &[SeedSource], mut read: impl FnMut(SeedSource) -> Option<Seed>) {
+        for &source in sources {
+            if let Some(seed) = read(source) {
+                self.reseed(source, &seed);
+            }
+        }
+    }
+
+    /// Reseeds first, so that clones of a virtual machine diverge at once.
+    pub fn bytes<const COUNT: usize>(
+        &mut self,
+        now: Instant,
+        read: impl FnMut(SeedSource) -> Option<Seed>,
+    ) -> [u8; COUNT] {
+        self.poll(&SeedSource::FAST, read);
+        self.generator.reseed(&now.as_nanos().to_le_bytes());
+        self.generator.bytes()
+    }
+
+    /// The sources that have contributed since the boot.
+    pub fn sources(&self) -> &[SeedSource] {
+        &self.sources
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::digest::sha256;
+
+    #[test]
+    fn there_is_no_generator_without_a_working_source() {
+        for seed in [None, Some([0; 32]), Some([0xff; 32])] {
+            assert!(SystemRng::new(|_| seed).is_none());
+        }
+    }
+
+    #[test]
+    fn clones_diverge_with_the_time_or_with_any_fast_source() {
+        let output = |nanos, working: Option<SeedSource>| {
+            let seed = Some(sha256(&[]));
+            let read = |source| seed.filter(|_| Some(source) == working);
+            SystemRng::new(|_| seed)
+                .unwrap()
+                .bytes::<32>(Instant::from_nanos(nanos), read)
+        };
+        assert_ne!(output(0, None), output(1, None));
+        for source in SeedSource::FAST {
+            assert_ne!(output(0, None), output(0, Some(source)));
+        }
+    }
+}

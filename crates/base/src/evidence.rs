@@ -1,0 +1,129 @@
+//! What may be part of an attack, on its way to `observe::threat`.
+//!
+//! Only failures are evidence, so honest work pays nothing for it.
+
+use crate::digest::sha256;
+use crate::fixed::Text;
+use crate::subject::Subject;
+use crate::time::Instant;
+use alloc::collections::VecDeque;
+use core::fmt;
+use core::net::IpAddr;
+
+limits! {
+    /// Pieces of evidence of one tick; what anybody can forge takes a quarter at most.
+    EVIDENCE_MAX = 256;
+}
+
+/// What is done about threats.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ThreatMode {
+    Off,
+    Alert,
+    Respond,
+}
+
+impl ThreatMode {
+    pub const NAMES: [&str; 3] = ["off", "alert", "respond"];
+
+    pub fn parse(word: &str) -> Result<Self, &'static str> {
+        match word {
+            "off" => Ok(Self::Off),
+            "alert" => Ok(Self::Alert),
+            "respond" => Ok(Self::Respond),
+            _ => Err("must be off, alert or respond"),
+        }
+    }
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Suspect {
+    /// Nobody in particular: many sources, or forged ones.
+    Node,
+    Address(IpAddr),
+    Subject(Subject),
+    Container(Text<32>),
+    Machine(Text<32>),
+}
+
+impl fmt::Display for Suspect {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Node => f.write_str("node"),
+            Self::Address(address) => address.fmt(f),
+            Self::Subject(subject) => subject.fmt(f),
+            Self::Container(name) => write!(f, "container:{name}"),
+            Self::Machine(name) => write!(f, "vm:{name}"),
+        }
+    }
+}
+
+/// What a suspect did. A `u32` tells attempts apart: who repeats one is mistaken, who varies them is searching.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Deed {
+    RightSecret,
+    /// A login with this key of SSH, and the removal of the key.
+    RightKey(u32),
+    RemovedKey(u32),
+    WrongSecret(u32),
+    ClosedPort(u32),
+    DeniedCommand(u32),
+    DeniedConnection(u32),
+    /// So many calls were refused, such as those with a path out of the program's directories.
+    ForbiddenCalls(u16),
+    /// So many calls named a buffer that is not in the program's memory.
+    BadBuffers(u16),
+    MemoryTrap,
+    MiningProtocol,
+}
+
+/// Tells attempts apart without keeping them.
+pub fn fingerprint(parts: &[&[u8]]) -> u32 {
+    let [a, b, c, d, ..] = sha256(parts);
+    u32::from_le_bytes([a, b, c, d])
+}
+
+#[derive(Clone, Debug)]
+pub struct Evidence {
+    pub at: Instant,
+    pub suspect: Suspect,
+    pub deed: Deed,
+}
+
+/// Takes memory when the first piece comes.
+#[derive(Default)]
+pub struct EvidenceQueue {
+    waiting: VecDeque<Evidence>,
+    pub lost: u64,
+}
+
+impl EvidenceQueue {
+    pub fn push(&mut self, at: Instant, suspect: Suspect, deed: Deed) {
+        match self.waiting.len() < EVIDENCE_MAX {
+            true => self.waiting.push_back(Evidence { at, suspect, deed }),
+            false => self.lost += 1,
+        }
+    }
+
+    /// Takes over what a machine has collected in a queue of its own.
+    #[inline]
+    pub fn take_from(&mut self, other: &mut Self) {
+        while let Some(Evidence { at, suspect, deed }) = other.pop() {
+            self.push(at, suspect, deed);
+            self.lost += core::mem::take(&mut other.lost);
+        }
+    }
+
+    #[inline]
+    pub fn pop(&mut self) -> Option<Evidence> {
+        self.waiting.pop_front()
+    }
+
+    pub fn len(&self) -> usize {
+        self.waiting.len()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.waiting.is_empty()
+    }
+}

@@ -1,0 +1,119 @@
+//! A list of at most `N` items that counts for `limits` how full it gets.
+
+use super::Full;
+use crate::metric::Usage;
+use alloc::vec::Vec;
+use core::ops::{Deref, DerefMut};
+
+/// Takes all the memory that it will ever use, from the heap.
+#[derive(Debug)]
+pub struct Table<T, const N: usize> {
+    items: Vec<T>,
+    high_water: usize,
+    refused: u64,
+}
+
+impl<T, const N: usize> Table<T, N> {
+    /// Is there room for one more? Counts a refusal.
+    pub fn room(&mut self) -> Result<(), Full> {
+        if self.is_full() {
+            self.refused += 1;
+            return Err(Full);
+        }
+        Ok(())
+    }
+
+    pub fn push(&mut self, item: T) -> Result<(), Full> {
+        self.room()?;
+        self.items.push(item);
+        self.high_water = self.high_water.max(self.len());
+        Ok(())
+    }
+
+    /// Adds an item; in a full table, the one with the smallest key makes room.
+    pub fn push_over<K: Ord>(&mut self, item: T, key: impl Fn(&T) -> K) {
+        let least = self.iter().enumerate().min_by_key(|(_, item)| key(item));
+        if let Some((index, _)) = least.filter(|_| self.is_full()) {
+            self.items.remove(index);
+        }
+        let kept = self.push(item);
+        crate::invariant!(kept.is_ok(), "a table without capacity");
+    }
+
+    /// Takes the item at `index` out and closes the gap.
+    pub fn remove(&mut self, index: usize) -> Option<T> {
+        (index < self.len()).then(|| self.items.remove(index))
+    }
+
+    pub fn retain(&mut self, keeps: impl FnMut(&T) -> bool) {
+        self.items.retain(keeps);
+    }
+
+    pub fn clear(&mut self) {
+        self.items.clear();
+    }
+
+    pub fn is_full(&self) -> bool {
+        self.len() >= N
+    }
+
+    /// `name` is the name of `N` in `limits.rs`.
+    pub fn usage(&self, name: &'static str) -> Usage {
+        self.level(name).refused(self.refused)
+    }
+
+    /// The same for a table that refuses nothing, or whose refusals are counted elsewhere.
+    pub fn level(&self, name: &'static str) -> Usage {
+        Usage::of(name, N)
+            .used(self.len() as u64)
+            .high_water(self.high_water as u64)
+    }
+}
+
+impl<T, const N: usize> Default for Table<T, N> {
+    fn default() -> Self {
+        Self {
+            items: Vec::with_capacity(N),
+            high_water: 0,
+            refused: 0,
+        }
+    }
+}
+
+impl<T, const N: usize> Deref for Table<T, N> {
+    type Target = [T];
+
+    fn deref(&self) -> &[T] {
+        &self.items
+    }
+}
+
+impl<T, const N: usize> DerefMut for Table<T, N> {
+    fn deref_mut(&mut self) -> &mut [T] {
+        &mut self.items
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_table_remembers_how_full_it_was_and_what_it_refused() {
+        let mut table: Table<u8, 2> = Table::default();
+        assert_eq!((table.push(1), table.push(2)), (Ok(()), Ok(())));
+        assert_eq!((table.push(3), table.remove(0)), (Err(Full), Some(1)));
+        let usage = Usage::of("N", 2).used(1).high_water(2);
+        assert_eq!(table.usage("N"), usage.refused(1));
+        assert_eq!(table.level("N"), usage);
+    }
+
+    #[test]
+    fn the_least_makes_room_only_in_a_full_table() {
+        let mut table: Table<u8, 2> = Table::default();
+        for item in [5, 4, 3] {
+            table.push_over(item, |item| *item);
+        }
+        assert_eq!(&table[..], &[5, 3]);
+    }
+}

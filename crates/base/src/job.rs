@@ -1,0 +1,217 @@
+//! Jobs: work that takes longer than a tick, done by other cores.
+//!
+//! A machine has a `JobQueue` and workers that take from it. Jobs share nothing with the
+//! control loop: what they need is moved into them, and their result is moved out.
+//!
+//! Limits: `JOBS_MAX` wait at the same time.
+
+use crate::fixed::{Full, Vec};
+use crate::limits::{JOBS_MAX, TENANTS_MAX};
+use crate::tenant::Tenant;
+use crate::time::{Duration, Instant};
+use alloc::boxed::Box;
+use core::any::Any;
+
+/// What somebody wants of a job besides its result.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Order {
+    /// Higher ones go first.
+    pub priority: u8,
+    /// Not begun any more after that time.
+    pub deadline: Option<Instant>,
+    /// Of two tenants, the one with fewer running jobs goes first.
+    pub tenant: Tenant,
+    /// What it takes about; simulated cores take exactly that.
+    pub cost: Duration,
+    /// It may take seconds, and shares a core with others meanwhile.
+    pub is_long: bool,
+}
+
+impl Order {
+    /// One of the kernel's own, without haste.
+    pub const fn usual(cost: Duration) -> Self {
+        Self {
+            priority: 0,
+            deadline: None,
+            tenant: Tenant::KERNEL,
+            cost,
+            is_long: false,
+        }
+    }
+
+    /// One that others need not wait for, though it may take seconds.
+    pub const fn long(cost: Duration) -> Self {
+        Self {
+            is_long: true,
+            ..Self::usual(cost)
+        }
+    }
+}
+
+pub type JobResult = Box<dyn Any + Send>;
+
+pub struct Job {
+    pub number: u64,
+    pub order: Order,
+    pub work: Box<dyn FnOnce() -> JobResult + Send>,
+}
+
+/// A job that is over.
+pub struct EndedJob {
+    pub number: u64,
+    /// When a core took it; `None` if it failed.
+    pub begun: Option<Instant>,
+    /// `None` if it failed, or was not begun in time.
+    pub result: Option<JobResult>,
+}
+
+/// Work that has a core to itself; each call is one round.
+pub type Poll = Box<dyn FnMut() -> Polled + Send>;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Polled {
+    GoesOn,
+    /// The control loop is to run a tick.
+    NeedsLoop,
+    Ended,
+}
+
+/// Every so many jobs, the oldest one is next, so that nobody waits for ever.
+const OLDEST_EVERY: u8 = 8;
+
+pub struct JobQueue {
+    /// In the order of their coming.
+    waiting: Vec<Job, JOBS_MAX>,
+    running: [u8; TENANTS_MAX],
+    /// Taken since the oldest one was next.
+    taken: u8,
+}
+
+impl Default for JobQueue {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
+impl JobQueue {
+    pub const fn new() -> Self {
+        Self {
+            waiting: Vec::new(),
+            running: [0; TENANTS_MAX],
+            taken: 0,
+        }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.waiting.is_empty()
+    }
+
+    pub fn push(&mut self, job: Job) -> Result<(), Full> {
+        self.waiting.push(job)
+    }
+
+    /// The job to run next, of those that the worker takes; whoever has taken it says when it has ended.
+    pub fn take(&mut self, takes: impl Fn(&Order) -> bool) -> Option<Job> {
+        let running = |job: &Job| self.running[job.order.tenant.index()];
+        let is_oldest_next = self.taken >= OLDEST_EVERY;
+        let jobs = self.waiting.iter().enumerate();
+        let mut jobs = jobs.filter(|(_, job)| takes(&job.order));
+        let next = match is_oldest_next {
+            true => jobs.next(),
+            false => jobs.min_by_key(|(index, job)| {
+                let order = &job.order;
+                (
+                    !order.priority,
+                    running(job),
+                    order.deadline.is_none(),
+                    order.deadline,
+                    *index,
+                )
+            }),
+        };
+        let index = next?.0;
+        self.taken = if is_oldest_next { 0 } else { self.taken + 1 };
+        let job = self.waiting.remove(index)?;
+        self.running[job.order.tenant.index()] += 1;
+        Some(job)
+    }
+
+    pub fn on_ended(&mut self, tenant: Tenant) {
+        self.running[tenant.index()] -= 1;
+    }
+}
+
+impl Job {
+    /// Runs it, unless it is too late for that.
+    pub fn run(self, now: Instant) -> EndedJob {
+        let is_late = self.order.deadline.is_some_and(|deadline| deadline < now);
+        EndedJob {
+            number: self.number,
+            begun: Some(now),
+            result: (!is_late).then(self.work),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn job(number: u64, change: impl FnOnce(&mut Order)) -> Job {
+        let mut order = Order::usual(Duration::ZERO);
+        change(&mut order);
+        Job {
+            number,
+            order,
+            work: Box::new(move || Box::new(number)),
+        }
+    }
+
+    #[test]
+    fn priority_comes_first_then_fairness_then_the_deadline() {
+        let mut queue = JobQueue::new();
+        let at = |seconds| Some(Instant::ZERO + Duration::from_secs(seconds));
+        let greedy = Tenant::new(1).expect("there is that tenant");
+        let other = Tenant::new(2).expect("there is that tenant");
+        for job in [
+            job(0, |order| order.tenant = greedy),
+            job(1, |order| order.tenant = greedy),
+            job(2, |order| order.tenant = other),
+            job(3, |order| (order.tenant, order.deadline) = (other, at(9))),
+            job(4, |order| order.priority = 1),
+        ] {
+            assert!(queue.push(job).is_ok());
+        }
+        let order: [_; 5] = core::array::from_fn(|_| queue.take(|_| true).map(|job| job.number));
+        assert_eq!(order, [4, 3, 0, 1, 2].map(Some));
+        assert!(queue.take(|_| true).is_none());
+        assert!(queue.push(job(5, |order| order.is_long = true)).is_ok());
+        assert!(queue.take(|order| !order.is_long).is_none());
+    }
+
+    #[test]
+    fn urgent_jobs_do_not_keep_the_others_waiting_for_ever() {
+        let mut queue = JobQueue::new();
+        assert!(queue.push(job(0, |_| {})).is_ok());
+        let mut take_urgent = |number| {
+            assert!(queue.push(job(number, |order| order.priority = 1)).is_ok());
+            queue.take(|_| true).map(|job| job.number)
+        };
+        let taken: [_; 9] = core::array::from_fn(|index| take_urgent(index as u64 + 1));
+        assert_eq!(
+            taken[..8],
+            core::array::from_fn::<_, 8, _>(|index| Some(index as u64 + 1))
+        );
+        assert_eq!(taken[8], Some(0));
+    }
+
+    #[test]
+    fn a_job_that_is_too_late_is_not_begun() {
+        let late = job(7, |order| order.deadline = Some(Instant::ZERO));
+        let now = Instant::ZERO + Duration::from_secs(1);
+        let ended = late.run(now);
+        assert!(ended.number == 7 && ended.result.is_none());
+        let result = job(8, |_| {}).run(now).result.expect("it has run");
+        assert_eq!(result.downcast_ref(), Some(&8u64));
+    }
+}

@@ -1,0 +1,190 @@
+//! What a kernel that panics leaves in memory for the next one.
+//!
+//! Nothing there is trusted: firmware may have used the memory, or the machine was off.
+//! Invariant: what was sealed stays readable while more is written behind it.
+
+use crate::crc32::crc32;
+use crate::fixed::Text;
+use crate::report::Report;
+use crate::time::Instant;
+use crate::wall_time::WallTime;
+use alloc::boxed::Box;
+use core::fmt::{self, Write};
+
+/// Behind it: a checksum of all that follows, and how many bytes that are.
+const MAGIC: &[u8; 8] = b"RayOS \x18\x04";
+const SUM_AT: usize = 8;
+const LENGTH_AT: usize = 12;
+const FACTS_AT: usize = 16;
+/// Since boot, time of day (0 where it is unknown), core, bytes of the reason: 8 bytes each.
+const FACTS: usize = 4;
+const REASON_BYTES_MAX: usize = 240;
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct LastPanic {
+    /// After the start of that kernel.
+    pub at: Instant,
+    pub time: Option<WallTime>,
+    pub core: u64,
+    pub reason: Text<REASON_BYTES_MAX>,
+    /// As the serial line got it.
+    pub report: Box<str>,
+}
+
+impl LastPanic {
+    /// `None` where nobody has left anything.
+    pub fn read(memory: &[u8]) -> Option<Self> {
+        let word = |at: usize| Some(u32::from_le_bytes(*memory.get(at..)?.first_chunk()?));
+        let length = usize::try_from(word(LENGTH_AT)?).ok()?;
+        let sealed = memory.get(FACTS_AT..)?.get(..length)?;
+        if !memory.starts_with(MAGIC) || word(SUM_AT)? != crc32(sealed) {
+            return None;
+        }
+        let (facts, text) = sealed.split_at_checked(FACTS * 8)?;
+        let fact = |index: usize| {
+            let bytes = facts.get(index * 8..)?.first_chunk()?;
+            Some(u64::from_le_bytes(*bytes))
+        };
+        let text = core::str::from_utf8(text).ok()?;
+        let (reason, report) = text.split_at_checked(usize::try_from(fact(3)?).ok()?)?;
+        Some(Self {
+            at: Instant::from_nanos(fact(0)?),
+            time: Some(fact(1)?)
+                .filter(|nanos| *nanos > 0)
+                .map(WallTime::from_nanos),
+            core: fact(2)?,
+            reason: Text::cut_from(reason),
+            report: report.into(),
+        })
+    }
+
+    pub fn show(&self, out: &mut Report) {
+        out.fields("the previous boot ended in a panic")
+            .text("reason", &self.reason)
+            .value("time", self.time.map(WallTime::text).as_deref())
+            .value("after_ns", self.at.since(Instant::ZERO))
+            .value("core", self.core);
+    }
+}
+
+/// Writes the report into memory that outlives the kernel; what does not fit is left out.
+pub struct Writer<'a> {
+    memory: &'a mut [u8],
+    end: usize,
+}
+
+impl<'a> Writer<'a> {
+    /// Seals the facts at once, for the report may fail.
+    pub fn begin(
+        memory: &'a mut [u8],
+        (at, time): (Instant, Option<WallTime>),
+        core: usize,
+        reason: fmt::Arguments<'_>,
+    ) -> Self {
+        let reason = Text::<REASON_BYTES_MAX>::format(reason);
+        let time = time.map_or(0, WallTime::as_nanos);
+        let mut writer = Self {
+            memory,
+            end: FACTS_AT,
+        };
+        for fact in [at.as_nanos(), time, core as u64, reason.len() as u64] {
+            writer.put(&fact.to_le_bytes());
+        }
+        writer.put(reason.as_bytes());
+        writer.put_at(0, MAGIC);
+        writer.seal();
+        writer
+    }
+
+    /// Makes readable what was written up to now.
+    pub fn seal(&mut self) {
+        let sealed = self.memory.get(FACTS_AT..self.end).unwrap_or_default();
+        let (sum, length) = (crc32(sealed), sealed.len() as u32);
+        self.put_at(SUM_AT, &sum.to_le_bytes());
+        self.put_at(LENGTH_AT, &length.to_le_bytes());
+    }
+
+    /// Says whether there was room.
+    fn put(&mut self, bytes: &[u8]) -> bool {
+        let has_room = self.put_at(self.end, bytes);
+        self.end += if has_room { bytes.len() } else { 0 };
+        has_room
+    }
+
+    fn put_at(&mut self, at: usize, bytes: &[u8]) -> bool {
+        let place = self.memory.get_mut(at..at + bytes.len());
+        place.map(|place| place.copy_from_slice(bytes)).is_some()
+    }
+}
+
+impl Write for Writer<'_> {
+    fn write_str(&mut self, text: &str) -> fmt::Result {
+        let room = self.memory.len().saturating_sub(self.end);
+        self.put(&text.as_bytes()[..text.floor_char_boundary(room)]);
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::prng::Prng;
+
+    const TEXT_AT: usize = FACTS_AT + FACTS * 8;
+
+    fn left(memory: &mut [u8]) {
+        let when = (Instant::from_nanos(7), Some(WallTime::EARLIEST));
+        let mut writer = Writer::begin(memory, when, 3, format_args!("out of {}", "luck"));
+        writer.write_str("a backtrace\nthat is long").unwrap();
+        writer.seal();
+    }
+
+    #[test]
+    fn the_next_kernel_reads_what_the_last_one_wrote() {
+        let mut memory = [0xa5; 256];
+        assert_eq!(LastPanic::read(&memory), None);
+        left(&mut memory);
+        let last = LastPanic::read(&memory).unwrap();
+        assert_eq!((last.at.as_nanos(), last.core), (7, 3));
+        assert_eq!(last.time, Some(WallTime::EARLIEST));
+        assert_eq!(last.reason.as_str(), "out of luck");
+        assert_eq!(&*last.report, "a backtrace\nthat is long");
+    }
+
+    #[test]
+    fn the_reason_is_known_though_the_report_was_never_finished() {
+        let mut memory = [0; 256];
+        let when = (Instant::ZERO, None);
+        let mut writer = Writer::begin(&mut memory, when, 0, format_args!("why"));
+        writer.write_str("half a line").unwrap();
+        let last = LastPanic::read(&memory).unwrap();
+        assert_eq!((last.reason.as_str(), &*last.report), ("why", ""));
+        assert_eq!(last.time, None);
+    }
+
+    #[test]
+    fn a_report_that_is_too_long_is_cut() {
+        let mut memory = [0; 80];
+        left(&mut memory);
+        let last = LastPanic::read(&memory).unwrap();
+        assert_eq!(
+            &*last.report,
+            &"a backtrace\nthat is long"[..80 - TEXT_AT - 11]
+        );
+    }
+
+    #[test]
+    fn what_firmware_has_touched_is_nothing() {
+        let mut prng = Prng::new(5);
+        let mut sound = [0; 256];
+        left(&mut sound);
+        let used = TEXT_AT + 11 + 24;
+        for _ in 0..10_000 {
+            let mut memory = sound;
+            let at = prng.below(used as u64) as usize;
+            memory[at] ^= 1 << prng.below(8);
+            assert_eq!(LastPanic::read(&memory), None, "byte {at}");
+            LastPanic::read(&memory[..at]);
+        }
+    }
+}

@@ -1,0 +1,93 @@
+//! Which cluster a machine belongs to, as its configuration says.
+
+use crate::fixed::{Text, Vec};
+use crate::limits::CLUSTER_ADDRESSES_MAX;
+use crate::token::Secret;
+use core::net::{IpAddr, Ipv4Addr};
+
+/// Length of the prefix of the network between nodes.
+pub const CLUSTER_PREFIX: u8 = 24;
+
+/// A group of machines that are close to each other.
+pub type Region = Text<32>;
+
+#[derive(Clone, Debug)]
+pub struct Membership {
+    /// The number of this machine: 1 to 254.
+    pub node: Option<u8>,
+    /// Who knows it belongs to the cluster.
+    pub key: Option<Secret>,
+    /// So many nodes with empty disks found a cluster when they meet.
+    pub founders: Option<u8>,
+    /// Nodes that broadcasts do not reach.
+    pub peers: Vec<IpAddr, CLUSTER_ADDRESSES_MAX>,
+    /// The mesh prefers instances in this region.
+    pub region: Option<Region>,
+    /// What scheduled containers may reserve; virtual network cards do not tell their speed.
+    pub link_mbit_per_s: Option<u32>,
+}
+
+impl Membership {
+    pub const NONE: Self = Self {
+        node: None,
+        key: None,
+        founders: None,
+        peers: Vec::new(),
+        region: None,
+        link_mbit_per_s: None,
+    };
+
+    /// The address of the second network port.
+    pub fn address(&self) -> Option<Ipv4Addr> {
+        Some(Ipv4Addr::new(10, 77, 0, self.node?))
+    }
+}
+
+/// Is it the address of a node's second port?
+pub const fn is_on_cluster_network(address: IpAddr) -> bool {
+    matches!(address, IpAddr::V4(address) if matches!(address.octets(), [10, 77, 0, _]))
+}
+
+/// Announcements and certificates allow guessing the key offline. Stretching that a boot can afford would add only some
+/// 16 bits to a password, so the key must have the length of 128 bits in hexadecimal.
+pub fn parse_key(value: &str) -> Result<Secret, &'static str> {
+    let key = Secret::parse(value)
+        .ok()
+        .filter(|key| key.byte_count() >= 32);
+    key.ok_or("must be 32 to 64 characters; try openssl rand -hex 16")
+}
+
+pub fn parse_link(value: &str) -> Result<u32, &'static str> {
+    value.parse().map_err(|_| "must be a number of Mbit/s")
+}
+
+pub fn parse_node(value: &str) -> Result<u8, &'static str> {
+    let node = value.parse().ok();
+    let node = node.filter(|node| (1..=254).contains(node));
+    node.ok_or("must be a number from 1 to 254")
+}
+
+pub fn parse_founders(value: &str) -> Result<u8, &'static str> {
+    let founders = value.parse().ok();
+    let founders = founders.filter(|founders| (1..=32).contains(founders));
+    founders.ok_or("must be a number from 1 to 32")
+}
+
+pub fn parse_region(value: &str) -> Result<Region, &'static str> {
+    let region = Region::cut_from(value);
+    let is_valid = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-';
+    match !value.is_empty() && !region.is_cut() && value.bytes().all(is_valid) {
+        true => Ok(region),
+        false => Err("must be at most 32 letters, digits and -"),
+    }
+}
+
+pub fn parse_peers(value: &str) -> Result<Vec<IpAddr, CLUSTER_ADDRESSES_MAX>, &'static str> {
+    let reason = "must be up to 8 addresses, separated by commas";
+    let mut peers = Vec::new();
+    for word in value.split(',') {
+        let address = word.parse().map_err(|_| reason)?;
+        peers.push(address).map_err(|_| reason)?;
+    }
+    Ok(peers)
+}

@@ -1,0 +1,31 @@
+//! Which memory is near which core, as the firmware says.
+//!
+//! Limits: `NUMA_RANGES_MAX` ranges; memory and cores beyond the tables belong to no node.
+
+use crate::fixed::Vec;
+use crate::limits::{CORES_MAX, NUMA_RANGES_MAX};
+use core::ops::Range;
+
+/// Empty on machines whose firmware says nothing.
+#[derive(Clone, Debug, Default)]
+pub struct Topology {
+    /// Physical addresses with their node.
+    pub ranges: Vec<(Range<u64>, u32), NUMA_RANGES_MAX>,
+    /// Local APIC IDs with their node.
+    pub cores: Vec<(u32, u32), CORES_MAX>,
+}
+
+impl Topology {
+    pub fn node_of_core(&self, apic_id: u32) -> Option<u32> {
+        Some(self.cores.iter().find(|it| it.0 == apic_id)?.1)
+    }
+
+    pub fn node_of_address(&self, address: u64) -> Option<u32> {
+        Some(self.ranges.iter().find(|it| it.0.contains(&address))?.1)
+    }
+
+    pub fn ranges_of(&self, node: u32) -> impl Iterator<Item = Range<u64>> {
+        let own = self.ranges.iter().filter(move |it| it.1 == node);
+        own.map(|it| it.0.clone())
+    }
+}

@@ -1,0 +1,132 @@
+//! Pause detection: timeouts do not count time in which the loop did not run.
+//!
+//! A host can stop a virtual machine at any moment while its clock goes on. A peer or a device
+//! that was silent meanwhile has not failed. The clock is never adjusted: each timeout opts in,
+//! so leases and everything else stay in real time.
+//!
+//! Invariant: every gap is charged at least `GAP_MAX`, so timeouts expire however often the
+//! machine is paused.
+
+use crate::time::{Duration, Instant};
+use core::cell::Cell;
+
+/// The loop was paused if it is later than this. Less than half of Raft's heartbeat interval.
+const GAP_MAX: Duration = Duration::from_millis(20);
+
+/// Finds the gaps in a series of clock readings.
+pub struct PauseDetector {
+    last: Cell<Instant>,
+    /// When the next reading is expected at the latest.
+    due: Cell<Instant>,
+    total: Cell<Duration>,
+}
+
+/// The pauses that one user of the detector has taken so far.
+#[derive(Default)]
+pub struct PauseCursor(Duration);
+
+/// Time that is not to be charged to timeouts.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Pause {
+    pub length: Duration,
+    pub noticed_at: Instant,
+}
+
+impl Default for PauseDetector {
+    fn default() -> Self {
+        Self {
+            last: Cell::default(),
+            due: Cell::new(Instant::FAR_FUTURE),
+            total: Cell::default(),
+        }
+    }
+}
+
+impl PauseDetector {
+    /// Announces a sleep, which is not a pause if it ends in time.
+    pub fn on_sleep(&self, until: Option<Instant>) {
+        let until = until.unwrap_or(Instant::FAR_FUTURE);
+        self.due.set(until.max(self.last.get()));
+    }
+
+    /// The pauses since the cursor's last call, as one.
+    ///
+    /// `now` must be the reading that the caller compares its timeouts with, because a pause
+    /// can fall between any two readings.
+    pub fn take(&self, now: Instant, cursor: &mut PauseCursor) -> Option<Pause> {
+        let last = self.last.replace(now);
+        if now.since(self.due.replace(now)) > GAP_MAX {
+            // It may have begun at any time of a sleep, so all of the sleep is included.
+            self.total.update(|it| it.plus(now.since(last + GAP_MAX)));
+        }
+        let taken = core::mem::replace(&mut cursor.0, self.total.get());
+        let length = Duration::from_nanos(cursor.0.as_nanos() - taken.as_nanos());
+        (length > Duration::ZERO).then_some(Pause {
+            length,
+            noticed_at: now,
+        })
+    }
+}
+
+impl Pause {
+    /// Moves a deadline that was set before the pause.
+    pub fn postpone(self, deadline: &mut Instant) {
+        *deadline = *deadline + self.length;
+    }
+
+    /// Moves the start of a wait, but not into the future: it may be later than the pause.
+    pub fn exclude(self, since: &mut Instant) {
+        *since = (*since + self.length).min(self.noticed_at);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const fn at(millis: u64) -> Instant {
+        Instant::from_nanos(millis * 1_000_000)
+    }
+
+    fn take(detector: &PauseDetector, millis: u64, cursor: &mut PauseCursor) -> Option<u64> {
+        let pause = detector.take(at(millis), cursor);
+        pause.map(|it| it.length.as_millis())
+    }
+
+    #[test]
+    fn a_sleep_that_ends_in_time_is_not_a_pause() {
+        let (detector, cursor) = (PauseDetector::default(), &mut PauseCursor::default());
+        assert_eq!(take(&detector, 5_000, cursor), None);
+        detector.on_sleep(Some(at(60_000)));
+        assert_eq!(take(&detector, 60_020, cursor), None);
+        detector.on_sleep(None);
+        assert_eq!(take(&detector, 900_000, cursor), None);
+        detector.on_sleep(Some(Instant::ZERO));
+        assert_eq!(take(&detector, 900_001, cursor), None);
+    }
+
+    #[test]
+    fn every_cursor_gets_the_pauses_of_sleeps_and_ticks_once() {
+        let detector = PauseDetector::default();
+        let [early, late] = &mut <[PauseCursor; 2]>::default();
+        take(&detector, 1_000, early);
+        detector.on_sleep(Some(at(1_200)));
+        assert_eq!(take(&detector, 6_000, early), Some(4_980));
+        assert_eq!(take(&detector, 7_000, early), Some(980));
+        assert_eq!(take(&detector, 7_001, early), None);
+        assert_eq!(take(&detector, 7_002, late), Some(5_960));
+    }
+
+    #[test]
+    fn a_timeout_expires_although_every_wake_up_is_late() {
+        let (detector, cursor) = (PauseDetector::default(), &mut PauseCursor::default());
+        let (mut now, mut deadline, mut wake_ups) = (at(0), at(100), 0);
+        detector.take(now, cursor);
+        while now < deadline {
+            detector.on_sleep(Some(deadline));
+            (now, wake_ups) = (deadline + Duration::from_secs(1), wake_ups + 1);
+            detector.take(now, cursor).unwrap().postpone(&mut deadline);
+        }
+        assert_eq!(wake_ups, 5);
+    }
+}

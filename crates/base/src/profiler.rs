@@ -1,0 +1,148 @@
+//! What a machine tells about where its time goes, and samples on their way.
+//!
+//! Limits: `SAMPLE_WORDS_MAX` words of samples wait on each core; more are lost and counted.
+//! Invariant: one writer and one reader a ring, neither of which ever waits for the other.
+
+use crate::contention::LockWaits;
+use crate::limits::{SAMPLE_FRAMES_MAX, SAMPLE_WORDS_MAX};
+use crate::symbols::{Symbols, SymbolsError};
+use crate::time::Duration;
+use alloc::boxed::Box;
+use core::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering::*};
+
+/// Addresses in the kernel's code, of which the upper halves are all the same.
+pub type Frames = [u32; SAMPLE_FRAMES_MAX];
+
+const UPPER_HALF: u64 = 0xffff_ffff_0000_0000;
+
+/// A machine whose cores can be sampled.
+pub trait Profiler {
+    /// Takes that many samples a second of each core that is busy.
+    fn start(&self, rate: u64);
+    fn stop(&self);
+    /// The next sample, innermost first; says how many frames it has.
+    fn take(&self, frames: &mut Frames) -> Option<usize>;
+    /// Since boot.
+    fn taken(&self) -> Taken;
+    /// Waits for locks since boot, by the places where they were wanted.
+    fn visit_locks(&self, visit: &mut dyn FnMut(&LockWaits));
+    /// Samples of the memory in use: so many bytes, and the calls that have allocated them.
+    fn visit_heap(&self, visit: &mut dyn FnMut(u64, &[u32]));
+    fn names(&self) -> Result<Symbols<'static>, SymbolsError>;
+}
+
+/// What sampling has come to, and what it cost.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct Taken {
+    pub samples: u64,
+    /// Those that found no room.
+    pub lost: u64,
+    /// All of them together.
+    pub cost: Duration,
+    pub longest: Duration,
+}
+
+/// The samples of one core that nobody has read yet.
+pub struct SampleRing {
+    words: Box<[AtomicU32]>,
+    written: AtomicUsize,
+    read: AtomicUsize,
+    lost: AtomicU64,
+}
+
+impl Default for SampleRing {
+    fn default() -> Self {
+        Self {
+            words: (0..SAMPLE_WORDS_MAX).map(|_| AtomicU32::new(0)).collect(),
+            written: AtomicUsize::new(0),
+            read: AtomicUsize::new(0),
+            lost: AtomicU64::new(0),
+        }
+    }
+}
+
+impl SampleRing {
+    fn word(&self, place: usize) -> &AtomicU32 {
+        &self.words[place % SAMPLE_WORDS_MAX]
+    }
+
+    /// Called by the core whose ring it is, with interrupts off.
+    pub fn push(&self, frames: &[u32]) {
+        let written = self.written.load(Relaxed);
+        let used = written.wrapping_sub(self.read.load(Acquire));
+        if used + 1 + frames.len() > SAMPLE_WORDS_MAX {
+            self.lost.fetch_add(1, Relaxed);
+            return;
+        }
+        self.word(written).store(frames.len() as u32, Relaxed);
+        for (place, frame) in (written + 1..).zip(frames) {
+            self.word(place).store(*frame, Relaxed);
+        }
+        self.written.store(written + 1 + frames.len(), Release);
+    }
+
+    /// Called by one reader.
+    pub fn pop(&self, frames: &mut Frames) -> Option<usize> {
+        let read = self.read.load(Relaxed);
+        if read == self.written.load(Acquire) {
+            return None;
+        }
+        let count = self.word(read).load(Relaxed) as usize;
+        for (place, frame) in (read + 1..).zip(frames.iter_mut().take(count)) {
+            *frame = self.word(place).load(Relaxed);
+        }
+        self.read.store(read + 1 + count, Release);
+        Some(count)
+    }
+
+    pub fn lost(&self) -> u64 {
+        self.lost.load(Relaxed)
+    }
+}
+
+/// The whole address of a frame.
+pub const fn address_of(frame: u32) -> u64 {
+    UPPER_HALF | frame as u64
+}
+
+/// The frame for an address; none outside of the kernel's code.
+pub fn frame_of(address: u64) -> Option<u32> {
+    (address & UPPER_HALF == UPPER_HALF).then_some(address as u32)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn samples_come_out_whole_and_in_order_however_often_the_ring_is_full() {
+        let ring = SampleRing::default();
+        let mut frames = [0; SAMPLE_FRAMES_MAX];
+        let (mut pushed, mut popped) = (0, 0);
+        for round in 0..40u32 {
+            let lost = ring.lost();
+            while ring.lost() == lost {
+                let sample = [pushed; SAMPLE_FRAMES_MAX];
+                ring.push(&sample[..1 + pushed as usize % SAMPLE_FRAMES_MAX]);
+                pushed += u32::from(ring.lost() == lost);
+            }
+            for _ in 0..100 + round {
+                let count = ring.pop(&mut frames).expect("the ring is full");
+                assert_eq!(count, 1 + popped as usize % SAMPLE_FRAMES_MAX);
+                assert!(frames[..count].iter().all(|frame| *frame == popped));
+                popped += 1;
+            }
+        }
+        while ring.pop(&mut frames).is_some() {
+            popped += 1;
+        }
+        assert_eq!((popped, ring.lost()), (pushed, 40));
+    }
+
+    #[test]
+    fn only_the_kernel_s_own_code_is_a_frame() {
+        let address = 0xffff_ffff_8020_0000;
+        assert_eq!(frame_of(address).map(address_of), Some(address));
+        assert_eq!(frame_of(0x20_0000), None);
+    }
+}

@@ -1,0 +1,188 @@
+//! Which trace a request belongs to, as W3C's `traceparent` says it.
+
+use crate::fixed::Text;
+use core::fmt;
+
+/// Never 0.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct TraceId([u8; 16]);
+
+/// Never 0.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct SpanId([u8; 8]);
+
+/// What the next span of a trace has to know.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Context {
+    pub trace: TraceId,
+    pub span: SpanId,
+    /// Are the spans of this trace recorded?
+    pub is_sampled: bool,
+}
+
+/// `00-`, 32 digits, `-`, 16 digits, `-`, 2 digits.
+const BYTES: usize = 55;
+
+impl TraceId {
+    pub fn new(bytes: [u8; 16]) -> Option<Self> {
+        (bytes != [0; 16]).then_some(Self(bytes))
+    }
+
+    /// Reads all 32 digits.
+    pub fn parse(text: &str) -> Option<Self> {
+        (text.len() == 32)
+            .then(|| digits(text.as_bytes()))?
+            .and_then(Self::new)
+    }
+
+    pub const fn bytes(self) -> [u8; 16] {
+        self.0
+    }
+
+    pub fn text(self) -> Text<32> {
+        Text::format(format_args!("{self}"))
+    }
+}
+
+impl SpanId {
+    pub fn new(bytes: [u8; 8]) -> Option<Self> {
+        (bytes != [0; 8]).then_some(Self(bytes))
+    }
+
+    pub const fn bytes(self) -> [u8; 8] {
+        self.0
+    }
+}
+
+impl Context {
+    /// Reads `traceparent`; one that cannot be read counts as none (Trace Context, 3.2.2).
+    pub fn parse(header: &[u8]) -> Option<Self> {
+        let (known, rest) = header.split_at_checked(BYTES)?;
+        let [version] = digits(&known[..2])?;
+        // Later versions may add something behind a dash.
+        let is_readable = match version {
+            0 => rest.is_empty(),
+            0xff => false,
+            _ => matches!(rest, [] | [b'-', ..]),
+        };
+        let has_dashes = [2, 35, 52].iter().all(|at| known[*at] == b'-');
+        if !is_readable || !has_dashes {
+            return None;
+        }
+        let [flags] = digits(&known[53..])?;
+        Some(Self {
+            trace: TraceId::new(digits(&known[3..35])?)?,
+            span: SpanId::new(digits(&known[36..52])?)?,
+            is_sampled: flags & 1 != 0,
+        })
+    }
+
+    /// The value of `traceparent`.
+    pub fn header(&self) -> Text<BYTES> {
+        Text::format(format_args!("{self}"))
+    }
+}
+
+/// Capital letters are not allowed there.
+fn digits<const N: usize>(text: &[u8]) -> Option<[u8; N]> {
+    let digit = |byte: u8| match byte {
+        b'0'..=b'9' => Some(byte - b'0'),
+        b'a'..=b'f' => Some(byte - b'a' + 10),
+        _ => None,
+    };
+    let mut bytes = [0; N];
+    for (byte, pair) in bytes.iter_mut().zip(text.chunks_exact(2)) {
+        *byte = digit(pair[0])? << 4 | digit(pair[1])?;
+    }
+    Some(bytes)
+}
+
+impl fmt::Display for TraceId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:032x}", u128::from_be_bytes(self.0))
+    }
+}
+
+impl fmt::Display for SpanId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:016x}", u64::from_be_bytes(self.0))
+    }
+}
+
+impl fmt::Display for Context {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let flags = u8::from(self.is_sampled);
+        write!(f, "00-{}-{}-{flags:02x}", self.trace, self.span)
+    }
+}
+
+impl fmt::Debug for TraceId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
+}
+
+impl fmt::Debug for SpanId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::prng::Prng;
+    use std::string::ToString;
+
+    /// From the specification.
+    const EXAMPLE: &str = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
+
+    #[test]
+    fn a_header_is_written_as_it_was_read() {
+        let context = Context::parse(EXAMPLE.as_bytes()).unwrap();
+        assert!(context.is_sampled);
+        assert_eq!(context.header().as_str(), EXAMPLE);
+        assert_eq!(
+            context.trace.to_string(),
+            "4bf92f3577b34da6a3ce929d0e0e4736"
+        );
+    }
+
+    #[test]
+    fn a_later_version_may_say_more() {
+        let parse = |version: &str, rest: &str| {
+            Context::parse(std::format!("{version}{}{rest}", &EXAMPLE[2..]).as_bytes())
+        };
+        assert!(parse("cc", "").is_some());
+        assert!(parse("cc", "-what the future will be").is_some());
+        assert!(parse("cc", ".what the future will not be").is_none());
+        assert!(parse("00", "-more").is_none());
+        assert!(parse("ff", "").is_none());
+    }
+
+    #[test]
+    fn what_is_no_header_is_none() {
+        for bad in [
+            "",
+            "00",
+            "00-00000000000000000000000000000000-00f067aa0ba902b7-01",
+            "00-4bf92f3577b34da6a3ce929d0e0e4736-0000000000000000-01",
+            "00-4BF92F3577B34DA6A3CE929D0E0E4736-00f067aa0ba902b7-01",
+            "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-0",
+            "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-0x",
+            "00 4bf92f3577b34da6a3ce929d0e0e4736 00f067aa0ba902b7 01",
+        ] {
+            assert_eq!(Context::parse(bad.as_bytes()), None, "{bad}");
+        }
+        let mut prng = Prng::new(1);
+        for _ in 0..10_000 {
+            let mut bytes = EXAMPLE.as_bytes().to_vec();
+            let at = prng.below(bytes.len() as u64) as usize;
+            bytes[at] = prng.next_u64() as u8;
+            bytes.truncate(prng.below(bytes.len() as u64 + 1) as usize);
+            if let Some(context) = Context::parse(&bytes) {
+                assert_eq!(context.header().as_bytes()[3..], bytes[3..]);
+            }
+        }
+    }
+}

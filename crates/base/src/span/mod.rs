@@ -1,0 +1,135 @@
+//! Spans: what was done for a request, from when to when, on which trace.
+//!
+//! A trace has one id on all nodes. Its spans form a tree: each names the one that caused it.
+
+mod context;
+mod latency;
+mod places;
+mod recorder;
+mod sampler;
+
+#[cfg(test)]
+mod tests;
+
+pub use context::{Context, SpanId, TraceId};
+pub use latency::Latency;
+pub use recorder::{Counts, Open, Spans};
+pub use sampler::Sampler;
+
+use crate::fixed::{Text, Vec};
+use crate::time::{Duration, Instant};
+
+limits! {
+    /// Spans that have not ended, of sampled requests.
+    SPANS_MAX = 1024;
+    /// Ended spans in memory: some hundred traces.
+    SPANS_KEPT_MAX = 2048;
+    /// Names of spans with their own latencies.
+    SPAN_NAMES_MAX = 64;
+    /// Attributes of a span.
+    SPAN_ATTRIBUTES_MAX = 4;
+    /// Bytes of an attribute's text; longer texts are truncated.
+    SPAN_TEXT_BYTES = 48;
+    /// Traces whose `tracestate` is known; the oldest gives way.
+    TRACE_STATES_MAX = 16;
+    /// Bytes of a `tracestate`, as many as everybody has to pass on; longer ones are dropped.
+    TRACE_STATE_BYTES = 512;
+    /// Events of a span; it keeps the first ones.
+    SPAN_EVENTS_MAX = 4;
+    /// Bytes of the reason why a span has failed.
+    SPAN_ERROR_BYTES = 64;
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Kind {
+    /// Works for a request that came from elsewhere.
+    Server,
+    /// Waits for the answer of somebody else.
+    Client,
+    /// Neither.
+    Internal,
+}
+
+impl Kind {
+    pub const ALL: [Self; 3] = [Self::Server, Self::Client, Self::Internal];
+
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Server => "server",
+            Self::Client => "client",
+            Self::Internal => "internal",
+        }
+    }
+}
+
+/// Why a span is kept.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Kept {
+    /// Its trace was chosen when it began, with all of its spans.
+    Sampled,
+    /// It failed, alone of its trace.
+    Failed,
+    /// It took longer than most of its name, alone of its trace.
+    Slow,
+}
+
+impl Kept {
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Sampled => "sampled",
+            Self::Failed => "failed",
+            Self::Slow => "slow",
+        }
+    }
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Value {
+    Number(u64),
+    Text(Text<SPAN_TEXT_BYTES>),
+}
+
+impl From<u64> for Value {
+    fn from(number: u64) -> Self {
+        Self::Number(number)
+    }
+}
+
+impl From<&str> for Value {
+    fn from(text: &str) -> Self {
+        Self::Text(Text::cut_from(text))
+    }
+}
+
+/// Something that happened at one moment of a span.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Event {
+    pub at: Instant,
+    pub name: &'static str,
+}
+
+/// One that has ended.
+#[derive(Clone, Debug)]
+pub struct Span {
+    pub context: Context,
+    /// The span that caused it, here or elsewhere.
+    pub parent: Option<SpanId>,
+    /// A span that it follows from without being a part of it.
+    pub follows: Option<(TraceId, SpanId)>,
+    pub name: &'static str,
+    pub kind: Kind,
+    pub start: Instant,
+    pub end: Instant,
+    pub attributes: Vec<(&'static str, Value), SPAN_ATTRIBUTES_MAX>,
+    pub events: Vec<Event, SPAN_EVENTS_MAX>,
+    pub error: Option<Text<SPAN_ERROR_BYTES>>,
+    pub kept: Kept,
+    /// The first one of its trace on this node.
+    pub is_request: bool,
+}
+
+impl Span {
+    pub fn duration(&self) -> Duration {
+        self.end.since(self.start)
+    }
+}

@@ -1,0 +1,47 @@
+//! A lock that interrupt handlers may take, too.
+//!
+//! Interrupts are off on this core while the lock is held, so the holder cannot
+//! be interrupted by someone who waits for it. Hold it for a few moves only.
+
+use crate::contention;
+use core::panic::Location;
+
+/// A spin lock that is held with interrupts off.
+pub struct IrqLock<T: ?Sized> {
+    inner: spin::Mutex<T>,
+}
+
+impl<T> IrqLock<T> {
+    pub const fn new(value: T) -> Self {
+        Self {
+            inner: spin::Mutex::new(value),
+        }
+    }
+}
+
+impl<T: ?Sized> IrqLock<T> {
+    /// Runs `body` with the value, with interrupts off.
+    #[track_caller]
+    pub fn with<R>(&self, body: impl FnOnce(&mut T) -> R) -> R {
+        let place = Location::caller();
+        without_interrupts(|| {
+            let value = self.inner.try_lock();
+            body(&mut value.unwrap_or_else(|| contention::wait(place, || self.inner.lock())))
+        })
+    }
+
+    /// As `with`, but gives up when another has the lock: for the panic path.
+    pub fn try_with<R>(&self, body: impl FnOnce(&mut T) -> R) -> Option<R> {
+        without_interrupts(|| self.inner.try_lock().map(|mut value| body(&mut value)))
+    }
+}
+
+#[cfg(target_os = "none")]
+fn without_interrupts<R>(body: impl FnOnce() -> R) -> R {
+    x86_64::instructions::interrupts::without_interrupts(body)
+}
+
+#[cfg(not(target_os = "none"))]
+fn without_interrupts<R>(body: impl FnOnce() -> R) -> R {
+    body()
+}

@@ -1,0 +1,146 @@
+//! The wall clock, derived from the time since boot.
+//!
+//! Invariants: the time since boot is never changed. Small errors are worked off slowly, so that
+//! the time neither jumps nor runs backwards; only large ones are corrected in one step.
+
+use crate::time::{Duration, Instant};
+use crate::wall_time::WallTime;
+use core::fmt;
+use core::net::IpAddr;
+
+/// Larger errors are corrected at once (RFC 5905, 12: the step threshold).
+const STEP: Duration = Duration::from_millis(128);
+/// A slewed clock gains or loses one nanosecond in so many: 500 parts in a million.
+const SLEW_OVER: i64 = 2_000;
+
+/// Where the time comes from.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum TimeSource {
+    /// The real-time clock of the machine, read at boot.
+    Rtc,
+    Ntp(IpAddr),
+}
+
+impl fmt::Display for TimeSource {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Rtc => f.write_str("rtc"),
+            Self::Ntp(server) => write!(f, "ntp {server}"),
+        }
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Setting {
+    /// When it was set, and what the clock showed then.
+    pub at: Instant,
+    pub time: WallTime,
+    pub source: TimeSource,
+    /// By how much the clock was slow, in nanoseconds; `None` for the first setting.
+    pub offset_ns: Option<i64>,
+    /// What of that is worked off from then on.
+    slew_ns: i64,
+}
+
+impl Setting {
+    /// Was the time changed at once? Else the clock runs a little faster or slower for a while.
+    pub fn is_step(&self) -> bool {
+        self.offset_ns.is_none_or(is_large)
+    }
+}
+
+const fn is_large(offset_ns: i64) -> bool {
+    offset_ns.unsigned_abs() > STEP.as_nanos()
+}
+
+/// Unknown until somebody has set it.
+#[derive(Clone, Copy, Default, Debug)]
+pub struct WallClock(Option<Setting>);
+
+impl WallClock {
+    /// The time at a moment, also one before the clock was set.
+    pub fn at(&self, moment: Instant) -> Option<WallTime> {
+        let setting = self.0?;
+        let nanos = |span: Duration| i64::try_from(span.as_nanos()).unwrap_or(i64::MAX);
+        let behind = nanos(moment.since(setting.at));
+        let slewed = behind / SLEW_OVER;
+        let moved = setting.slew_ns.clamp(-slewed, slewed);
+        let passed = behind - nanos(setting.at.since(moment)) + moved;
+        let time = setting.time.as_nanos().saturating_add_signed(passed);
+        Some(WallTime::from_nanos(time))
+    }
+
+    pub fn set(&mut self, now: Instant, time: WallTime, source: TimeSource) -> Setting {
+        let shown = self.at(now);
+        let offset = |shown: WallTime| time.as_nanos().wrapping_sub(shown.as_nanos()) as i64;
+        let offset_ns = shown.map(offset);
+        let small = offset_ns.filter(|offset| !is_large(*offset));
+        let setting = Setting {
+            at: now,
+            time: shown.filter(|_| small.is_some()).unwrap_or(time),
+            source,
+            offset_ns,
+            slew_ns: small.unwrap_or(0),
+        };
+        self.0 = Some(setting);
+        setting
+    }
+
+    pub const fn setting(&self) -> Option<&Setting> {
+        self.0.as_ref()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TIME: WallTime = WallTime::EARLIEST;
+
+    fn at(millis: u64) -> Instant {
+        Instant::ZERO + Duration::from_millis(millis)
+    }
+
+    fn after(millis: u64) -> Option<WallTime> {
+        Some(TIME + Duration::from_millis(millis))
+    }
+
+    #[test]
+    fn an_unset_clock_knows_no_time_and_a_set_one_that_of_earlier_moments_too() {
+        let mut clock = WallClock::default();
+        assert_eq!(clock.at(at(5)), None);
+        clock.set(at(10_000), TIME + Duration::from_secs(10), TimeSource::Rtc);
+        assert_eq!(clock.at(at(0)), after(0));
+        assert_eq!(clock.at(at(70_000)), after(70_000));
+    }
+
+    #[test]
+    fn a_large_error_is_a_step_and_a_small_one_is_worked_off_without_running_backwards() {
+        let mut clock = WallClock::default();
+        clock.set(at(0), TIME, TimeSource::Rtc);
+        let step = clock.set(at(0), TIME + Duration::from_secs(3_600), TimeSource::Rtc);
+        assert_eq!(
+            (step.is_step(), step.offset_ns),
+            (true, Some(3_600_000_000_000))
+        );
+        clock.set(at(0), TIME, TimeSource::Rtc);
+        // The clock is 100 ms fast.
+        let slew = clock.set(
+            at(1_000),
+            TIME + Duration::from_millis(900),
+            TimeSource::Rtc,
+        );
+        assert_eq!(
+            (slew.is_step(), slew.offset_ns),
+            (false, Some(-100_000_000))
+        );
+        let mut before = clock.at(at(1_000));
+        assert_eq!(before, after(1_000));
+        for second in 2..400 {
+            let now = clock.at(at(second * 1_000));
+            assert!(now > before);
+            before = now;
+        }
+        assert_eq!(clock.at(at(400_000)), after(399_900));
+    }
+}

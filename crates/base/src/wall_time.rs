@@ -1,0 +1,170 @@
+//! Wall time in UTC: nanoseconds since 1970, and the calendar (ISO 8601).
+
+use crate::fixed::Text;
+use crate::time::Duration;
+use core::fmt;
+
+const NANOS_A_SECOND: u64 = 1_000_000_000;
+const SECONDS_A_DAY: u64 = 86_400;
+/// Days from 0000-03-01 to 1970-01-01.
+const DAYS_BEFORE_1970: u64 = 719_468;
+const DAYS_A_CYCLE: u64 = 146_097;
+
+/// A moment that people agree on, unlike an `Instant`, which counts from the boot.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct WallTime(u64);
+
+/// A date and a time of day.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Calendar {
+    pub year: u16,
+    pub month: u8,
+    pub day: u8,
+    pub hour: u8,
+    pub minute: u8,
+    pub second: u8,
+}
+
+impl WallTime {
+    /// 2025-01-01, before this kernel was written: a clock that shows less was never set.
+    pub const EARLIEST: Self = Self::from_secs(1_735_689_600);
+
+    pub const fn from_secs(secs: u64) -> Self {
+        Self::from_nanos(secs.saturating_mul(NANOS_A_SECOND))
+    }
+
+    pub const fn from_nanos(nanos: u64) -> Self {
+        Self(nanos)
+    }
+
+    pub const fn as_nanos(self) -> u64 {
+        self.0
+    }
+
+    pub const fn as_secs(self) -> u64 {
+        self.0 / NANOS_A_SECOND
+    }
+
+    /// `None` for a date that no calendar has, or one before 1970.
+    pub fn from_calendar(calendar: &Calendar) -> Option<Self> {
+        let Calendar {
+            year, month, day, ..
+        } = *calendar;
+        let is_time = calendar.hour < 24 && calendar.minute < 60 && calendar.second < 60;
+        if year < 1970 || !(1..=12).contains(&month) || !(1..=31).contains(&day) || !is_time {
+            return None;
+        }
+        // Years begin in March, so that the day that comes and goes is the last one.
+        let year = u64::from(year) - u64::from(month < 3);
+        let day_of_year = (153 * ((u64::from(month) + 9) % 12) + 2) / 5 + u64::from(day) - 1;
+        let days = year * 365 + year / 4 - year / 100 + year / 400 + day_of_year;
+        let minutes = u64::from(calendar.hour) * 60 + u64::from(calendar.minute);
+        let secs = (days - DAYS_BEFORE_1970) * SECONDS_A_DAY + minutes * 60;
+        let time = Self::from_secs(secs + u64::from(calendar.second));
+        // 30 February would be another day.
+        (time.calendar() == *calendar).then_some(time)
+    }
+
+    /// As it is displayed, for tables.
+    pub fn text(self) -> Text<20> {
+        Text::format(format_args!("{self}"))
+    }
+
+    pub const fn calendar(self) -> Calendar {
+        let (days, second) = (
+            self.as_secs() / SECONDS_A_DAY,
+            self.as_secs() % SECONDS_A_DAY,
+        );
+        let days = days + DAYS_BEFORE_1970;
+        let (cycle, day) = (days / DAYS_A_CYCLE, days % DAYS_A_CYCLE);
+        let year = (day - day / 1_460 + day / 36_524 - day / 146_096) / 365;
+        let day = day - (365 * year + year / 4 - year / 100);
+        let month = (5 * day + 2) / 153;
+        Calendar {
+            year: (cycle * 400 + year + (month >= 10) as u64) as u16,
+            month: (month + if month < 10 { 3 } else { 0 } - if month >= 10 { 9 } else { 0 }) as u8,
+            day: (day - (153 * month + 2) / 5 + 1) as u8,
+            hour: (second / 3_600) as u8,
+            minute: (second / 60 % 60) as u8,
+            second: (second % 60) as u8,
+        }
+    }
+}
+
+impl core::ops::Add<Duration> for WallTime {
+    type Output = Self;
+
+    fn add(self, span: Duration) -> Self {
+        Self(self.0.saturating_add(span.as_nanos()))
+    }
+}
+
+impl fmt::Display for WallTime {
+    /// `2026-01-31T23:59:59Z`
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let at = self.calendar();
+        write!(f, "{}-{:02}-{:02}T", at.year, at.month, at.day)?;
+        write!(f, "{:02}:{:02}:{:02}Z", at.hour, at.minute, at.second)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_calendar_agrees_with_known_dates() {
+        // From `date -u -d @SECONDS`.
+        let cases = [
+            (0, "1970-01-01T00:00:00Z"),
+            (951_782_399, "2000-02-28T23:59:59Z"),
+            (951_782_400, "2000-02-29T00:00:00Z"),
+            (951_868_800, "2000-03-01T00:00:00Z"),
+            (1_735_689_600, "2025-01-01T00:00:00Z"),
+            (1_798_761_599, "2026-12-31T23:59:59Z"),
+            (4_107_542_400, "2100-03-01T00:00:00Z"),
+        ];
+        for (secs, text) in cases {
+            let time = WallTime::from_secs(secs);
+            assert_eq!(std::format!("{time}"), text);
+            assert_eq!(WallTime::from_calendar(&time.calendar()), Some(time));
+        }
+    }
+
+    #[test]
+    fn every_day_follows_the_one_before() {
+        let mut before = WallTime::from_secs(0).calendar();
+        for day in 1..80_000 {
+            let time = WallTime::from_secs(day * SECONDS_A_DAY);
+            let at = time.calendar();
+            let is_next = (at.year, at.month, at.day)
+                == (before.year, before.month, before.day + 1)
+                || (at.year, at.month, at.day) == (before.year, before.month + 1, 1)
+                || (at.year, at.month, at.day) == (before.year + 1, 1, 1);
+            assert!(is_next, "{time}");
+            assert_eq!(WallTime::from_calendar(&at), Some(time));
+            before = at;
+        }
+    }
+
+    #[test]
+    fn a_date_that_no_calendar_has_is_refused() {
+        let good = WallTime::EARLIEST.calendar();
+        let bad = [
+            Calendar { month: 0, ..good },
+            Calendar { month: 13, ..good },
+            Calendar { day: 0, ..good },
+            Calendar {
+                month: 2,
+                day: 29,
+                ..good
+            },
+            Calendar { hour: 24, ..good },
+            Calendar { second: 60, ..good },
+            Calendar { year: 1969, ..good },
+        ];
+        for calendar in bad {
+            assert_eq!(WallTime::from_calendar(&calendar), None, "{calendar:?}");
+        }
+    }
+}

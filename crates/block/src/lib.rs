@@ -1,0 +1,52 @@
+//! The block layer: queues and schedulers between machines and disks.
+//!
+//! A machine sends an `IoRequest` with its buffer and gets both back as an `IoDone`. It must
+//! order its own overlapping requests itself: schedulers do not know what they mean.
+#![cfg_attr(target_os = "none", no_std)]
+#![forbid(unsafe_code)]
+
+extern crate alloc;
+#[macro_use]
+extern crate rayos_base;
+
+pub mod draft;
+pub mod overwrite;
+mod priority;
+pub mod queue;
+pub mod queues;
+pub mod region;
+mod request;
+pub mod retry;
+#[cfg(not(target_os = "none"))]
+pub mod rig;
+pub mod schedulers;
+
+pub use priority::Priority;
+pub use queue::BlockQueue;
+pub use queues::Queues;
+pub use request::{IoDone, IoError, IoRequest, IoTag, Owner};
+
+use rayos_base::buffer::Buffer;
+use rayos_base::disk::DiskFacts;
+use rayos_base::time::Instant;
+
+/// Takes requests.
+pub trait Submit {
+    /// The features of a disk; `None` if there is none of that index.
+    fn facts(&self, disk: usize) -> Option<DiskFacts>;
+
+    /// Free places in the disk's queue.
+    fn space(&self, disk: usize) -> usize;
+
+    /// Queues a request. If it is refused it comes back at once.
+    fn submit(&mut self, now: Instant, request: IoRequest) -> Result<(), (IoError, IoRequest)>;
+}
+
+/// Memory that disks reach.
+pub trait Memory {
+    /// For ever; `None` when there is no more.
+    fn take_buffer(&mut self, bytes: usize) -> Option<Buffer>;
+
+    /// For the next who takes some, where that is kept; else it is lost.
+    fn give_back(&mut self, _: Buffer) {}
+}

@@ -1,0 +1,71 @@
+//! The one rule for writing to a whole disk: a person says `force`.
+//!
+//! Machines that live on a disk write within the partitions that were laid out for them.
+//! Everything else that writes needs an `Overwrite`, and the queue of the disk checks that
+//! (`Owner::may_write`). No disk is exempt because it looks blank: only reading all of it
+//! would prove that.
+
+use core::fmt;
+
+/// The word that a person adds.
+pub const FORCE: &str = "force";
+
+/// Permission to write anywhere on one disk.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Overwrite {
+    disk: usize,
+}
+
+/// Why there is no permission: what the disk holds, as far as that is known.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct NeedsForce(Option<&'static str>);
+
+impl Overwrite {
+    /// `word` is what the person typed where `force` belongs.
+    pub fn ask(
+        disk: usize,
+        word: Option<&str>,
+        contents: Option<&'static str>,
+    ) -> Result<Self, NeedsForce> {
+        match word {
+            Some(FORCE) => Ok(Self { disk }),
+            _ => Err(NeedsForce(contents)),
+        }
+    }
+
+    pub const fn is_for(self, disk: usize) -> bool {
+        self.disk == disk
+    }
+}
+
+impl fmt::Display for NeedsForce {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.0 {
+            Some(what) => write!(f, "the disk holds {what}")?,
+            None => f.write_str("the disk may hold data")?,
+        }
+        write!(f, "; add {FORCE} to overwrite it")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Owner;
+
+    #[test]
+    fn only_the_word_force_gives_permission_and_only_for_the_disk_that_was_named() {
+        for holds in [None, Some("a LUKS volume")] {
+            for word in [None, Some("FORCE"), Some("")] {
+                assert_eq!(Overwrite::ask(1, word, holds), Err(NeedsForce(holds)));
+            }
+            let permission = Overwrite::ask(1, Some("force"), holds).expect("it was typed");
+            assert!(permission.is_for(1) && !permission.is_for(0));
+            for owner in [Owner::Errand, Owner::Bench] {
+                assert!(owner(Some(permission)).may_write(1));
+                assert!(!owner(Some(permission)).may_write(0) && !owner(None).may_write(1));
+            }
+        }
+        assert!(!Owner::Load.may_write(1));
+    }
+}

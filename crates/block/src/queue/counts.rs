@@ -1,0 +1,89 @@
+//! The counters of a queue.
+
+use crate::Priority;
+use rayos_base::disk::{DiskOperation, SECTOR_BYTES};
+use rayos_base::histogram::Histogram;
+use rayos_base::time::Duration;
+
+counters! {
+    /// What became of the requests to a disk.
+    pub struct Counts: "disk" {
+        /// Requests that the queue of a disk took.
+        submitted,
+        /// Requests that a disk has answered.
+        done,
+        /// Requests that failed in the end.
+        errors,
+        /// Requests that were not taken, because the queue was full.
+        refused,
+        /// Requests that went along with a neighbour.
+        merged,
+        /// Transfers that were given to a disk.
+        transfers,
+        /// Requests that a disk has failed and that were sent again.
+        retried,
+        /// Requests sent before others because they had waited too long.
+        overdue,
+        /// Answers of a disk that nobody had asked for.
+        answers_ignored,
+        /// Reads that a disk has answered.
+        reads,
+        /// Writes that a disk has answered, with discarded and zeroed ranges.
+        writes,
+        /// Bytes read.
+        read_bytes,
+        /// Bytes written.
+        written_bytes,
+        /// Most requests that there were at a time.
+        high_water: usize,
+        /// Most transfers that a disk had at a time.
+        in_flight_high_water: usize,
+        /// From the arrival of a read to its answer.
+        read_latency: Histogram,
+        /// From the arrival of a write to its answer.
+        write_latency: Histogram,
+        /// From the arrival of a flush to its answer.
+        flush_latency: Histogram,
+        /// From the arrival of a real-time request to its answer.
+        real_time_latency: Histogram,
+    }
+}
+
+impl Counts {
+    pub fn on_answered(&mut self, operation: DiskOperation, sectors: u64, taken: Duration) {
+        let bytes = sectors * SECTOR_BYTES as u64;
+        match operation {
+            DiskOperation::Read => {
+                self.reads += 1;
+                self.read_bytes += bytes;
+                self.read_latency.add(taken);
+            }
+            DiskOperation::Flush => self.flush_latency.add(taken),
+            _ => {
+                self.writes += 1;
+                self.written_bytes += bytes * u64::from(operation == DiskOperation::Write);
+                self.write_latency.add(taken);
+            }
+        }
+    }
+
+    /// Of all requests.
+    pub fn latency(&self) -> Histogram {
+        let transfers = self.read_latency.clone().merged(&self.write_latency);
+        transfers.merged(&self.flush_latency)
+    }
+}
+
+pub struct QueueView<'a> {
+    pub counts: &'a Counts,
+    /// With the scheduler.
+    pub waiting: usize,
+    /// The same by class of priority: `Priority::CLASSES`.
+    pub waiting_by_class: [usize; Priority::CLASSES.len()],
+    /// Flushes that wait for the one that is with the disk.
+    pub waiting_to_flush: usize,
+    /// Waiting for bandwidth of their tenants.
+    pub held_back: usize,
+    pub in_flight: usize,
+    pub depth: usize,
+}

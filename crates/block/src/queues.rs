@@ -1,0 +1,234 @@
+//! The queues of all disks, and the settings of people.
+
+use crate::queue::BlockQueue;
+use crate::schedulers::{IoKind, Policy};
+use crate::{IoDone, IoError, IoRequest, Priority, Submit};
+use alloc::boxed::Box;
+use alloc::vec::Vec;
+use rayos_base::disk::{DiskFacts, Disks, SECTOR_BYTES};
+use rayos_base::fixed::Text;
+use rayos_base::limits::{DISKS_MAX, IO_REQUESTS_MAX};
+use rayos_base::measurement::{Value, Visit, hand_out};
+use rayos_base::metric::Usage;
+use rayos_base::sparse::Sparse;
+use rayos_base::tenant::Tenant;
+use rayos_base::time::Instant;
+
+/// The default: the only one that considers both priorities and deadlines.
+const USUAL: Policy = Policy::MqDeadline;
+
+/// Settings that people change.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Change {
+    Policy {
+        disk: usize,
+        policy: Policy,
+    },
+    /// Requests that the disk gets at a time, if it accepts so many.
+    Depth {
+        disk: usize,
+        depth: usize,
+    },
+    /// Of a tenant on each disk; `None` removes it.
+    Limit {
+        tenant: Tenant,
+        bytes_per_s: Option<u64>,
+    },
+}
+
+pub struct Queues {
+    /// By the disk's place; made when there is a disk for the first time.
+    queues: [Option<Box<BlockQueue>>; DISKS_MAX],
+    /// Of the disks that are there now.
+    facts: [Option<DiskFacts>; DISKS_MAX],
+    policies: [Policy; DISKS_MAX],
+    /// Bytes a second that a tenant has of each disk.
+    limits: Sparse<Option<u64>>,
+    /// Their usual requests are in the real-time class.
+    pub real_time_tenants: Vec<Tenant>,
+}
+
+impl Default for Queues {
+    fn default() -> Self {
+        Self {
+            queues: Default::default(),
+            facts: [None; DISKS_MAX],
+            policies: [USUAL; DISKS_MAX],
+            limits: Sparse::default(),
+            real_time_tenants: Vec::new(),
+        }
+    }
+}
+
+impl Queues {
+    /// Takes what the disks have answered, and notes which disks there are.
+    pub fn receive(&mut self, now: Instant, disks: &mut dyn Disks) {
+        for index in 0..DISKS_MAX {
+            let Some(disk) = disks.disk(index) else {
+                self.facts[index] = None;
+                continue;
+            };
+            if self.queues[index].is_none() {
+                self.queues[index] = Some(self.new_queue(now, self.policies[index]));
+            }
+            let Some(queue) = &mut self.queues[index] else {
+                continue;
+            };
+            while let Some(done) = disk.completed() {
+                queue.on_done(now, done);
+            }
+            // One that was unplugged is there until its last answers are taken.
+            self.facts[index] = Some(disk.facts()).filter(|facts| facts.requests_max > 0);
+        }
+    }
+
+    /// Gives to each disk what it takes.
+    pub fn send(&mut self, now: Instant, disks: &mut dyn Disks) {
+        for (index, queue) in self.queues.iter_mut().enumerate() {
+            if let Some(queue) = queue {
+                let is_there = self.facts[index].is_some();
+                queue.step(now, disks.disk(index).filter(|_| is_there));
+            }
+        }
+    }
+
+    /// The next request that has ended, of any disk.
+    pub fn take_done(&mut self) -> Option<IoDone> {
+        let mut queues = self.queues.iter_mut().flatten();
+        queues.find_map(|queue| queue.take_done())
+    }
+
+    pub fn are_empty(&self) -> bool {
+        self.queues
+            .iter()
+            .flatten()
+            .all(|it| it.space() == IO_REQUESTS_MAX)
+    }
+
+    pub fn queue(&self, disk: usize) -> Option<&BlockQueue> {
+        self.queues.get(disk)?.as_deref()
+    }
+
+    pub fn queue_mut(&mut self, disk: usize) -> Option<&mut BlockQueue> {
+        self.queues.get_mut(disk)?.as_deref_mut()
+    }
+
+    #[inline(never)]
+    fn new_queue(&self, now: Instant, policy: Policy) -> Box<BlockQueue> {
+        let mut queue = Box::new(BlockQueue::new(policy.scheduler()));
+        for tenant in Tenant::all() {
+            let limit = self.limits[tenant.index()];
+            if limit.is_some() {
+                queue.limits_mut().set(now, tenant, limit);
+            }
+        }
+        queue
+    }
+
+    /// Which scheduler a disk has; `None` where there is no such place.
+    pub fn policy(&self, disk: usize) -> Option<Policy> {
+        self.policies.get(disk).copied()
+    }
+
+    pub fn apply(&mut self, now: Instant, change: Change) -> Result<(), &'static str> {
+        const GONE: &str = "the disk was unplugged; see disk list";
+        match change {
+            Change::Policy { disk, policy } => {
+                let queue = self.queue_mut(disk).ok_or(GONE)?;
+                queue.set_scheduler(now, policy.scheduler());
+                self.policies[disk] = policy;
+            }
+            Change::Depth { disk, depth } => self.queue_mut(disk).ok_or(GONE)?.set_depth(depth),
+            Change::Limit {
+                tenant,
+                bytes_per_s,
+            } => self.set_limit(now, tenant, bytes_per_s),
+        }
+        Ok(())
+    }
+
+    /// Bytes a second that a tenant may move on each disk; `None`: as many as it can.
+    pub fn limit(&self, tenant: Tenant) -> Option<u64> {
+        self.limits[tenant.index()]
+    }
+
+    /// The priority of a tenant's usual requests.
+    pub fn priority_of(&self, tenant: Tenant) -> Priority {
+        match self.real_time_tenants.contains(&tenant) {
+            true => Priority::REAL_TIME,
+            false => Priority::USUAL,
+        }
+    }
+
+    fn set_limit(&mut self, now: Instant, tenant: Tenant, bytes_per_s: Option<u64>) {
+        self.limits[tenant.index()] = bytes_per_s;
+        for queue in self.queues.iter_mut().flatten() {
+            queue.limits_mut().set(now, tenant, bytes_per_s);
+        }
+    }
+
+    pub fn next_deadline(&self, now: Instant) -> Option<Instant> {
+        let queues = self.queues.iter().flatten();
+        queues.filter_map(|queue| queue.next_deadline(now)).min()
+    }
+
+    pub fn visit_measurements(&self, visit: &mut Visit<'_>) {
+        let queues = self.queues.iter().enumerate();
+        for (index, queue) in queues.filter_map(|(index, queue)| Some((index, queue.as_ref()?))) {
+            let name = Text::<8>::format(format_args!("disk{index}"));
+            let (labels, counts) = (&[("disk", name.as_str())], queue.counts());
+            counts.visit(labels, visit);
+            let latency = counts.latency();
+            let help = "From the arrival of a request to its answer.";
+            hand_out(
+                labels,
+                visit,
+                &[("disk_latency", help, Value::Times(&latency))],
+            );
+        }
+    }
+
+    pub fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {
+        for queue in self.queues.iter().flatten() {
+            visit(&queue.usage());
+        }
+    }
+}
+
+impl Submit for Queues {
+    fn facts(&self, disk: usize) -> Option<DiskFacts> {
+        *self.facts.get(disk)?
+    }
+
+    fn space(&self, disk: usize) -> usize {
+        match self.facts(disk) {
+            Some(_) => self.queue(disk).map_or(0, BlockQueue::space),
+            None => 0,
+        }
+    }
+
+    fn submit(&mut self, now: Instant, mut request: IoRequest) -> Result<(), (IoError, IoRequest)> {
+        let Some(facts) = self.facts(request.disk) else {
+            return Err((IoError::NoDisk, request));
+        };
+        let owner = request.tag.owner;
+        invariant!(
+            !request.operation.is_change() || owner.may_write(request.disk),
+            "{owner:?} writes to disk {} without permission",
+            request.disk
+        );
+        let bytes_max = facts.transfer_bytes_max;
+        let is_transfer = IoKind::of(request.operation) != IoKind::Other;
+        let bytes = request.sectors.saturating_mul(SECTOR_BYTES as u64);
+        if is_transfer && bytes > bytes_max as u64 {
+            return Err((IoError::TooLong { bytes_max }, request));
+        }
+        if request.priority == Priority::USUAL {
+            request.priority = self.priority_of(request.tenant);
+        }
+        match self.queue_mut(request.disk) {
+            Some(queue) => queue.submit(now, request),
+            None => Err((IoError::NoDisk, request)),
+        }
+    }
+}

@@ -1,0 +1,145 @@
+//! A text console without a display: terminal and keyboard.
+
+use super::terminal::Terminal;
+use crate::ps2::linux_keys::scancodes;
+use crate::ps2::{Key, Keyboard, ScancodeSet};
+use rayos_base::console::{Console, ConsoleView};
+use rayos_base::fixed::Queue;
+use rayos_base::input::Keymap;
+use rayos_base::input::{InputEvent, KeyboardLights};
+use rayos_base::limits::{KEYBOARD_INPUT_BYTES, SCREEN_WRITE_BYTES};
+
+/// The part of a console that is independent of the display.
+pub struct TextConsole {
+    name: &'static str,
+    pub(super) terminal: Terminal,
+    keyboard: Keyboard,
+    input: Queue<u8, KEYBOARD_INPUT_BYTES>,
+    received_bytes: u64,
+    received_dropped_bytes: u64,
+    sent_bytes: u64,
+}
+
+impl TextConsole {
+    /// Assumes scan code set 1 unless the controller says otherwise.
+    pub fn new(name: &'static str, columns: usize, rows: usize, keymap: Keymap) -> Self {
+        Self {
+            name,
+            terminal: Terminal::new(columns, rows),
+            keyboard: Keyboard::new(ScancodeSet::One, keymap),
+            input: Queue::new(),
+            received_bytes: 0,
+            received_dropped_bytes: 0,
+            sent_bytes: 0,
+        }
+    }
+
+    pub fn set_scancode_set(&mut self, set: ScancodeSet) {
+        self.keyboard.set_scancode_set(set);
+    }
+
+    pub fn set_keymap(&mut self, keymap: Keymap) {
+        self.keyboard.set_keymap(keymap);
+    }
+
+    /// Reflows the text for another size.
+    pub fn resize(&mut self, columns: usize, rows: usize) {
+        self.terminal.resize(columns, rows);
+    }
+
+    pub const fn terminal_mut(&mut self) -> &mut Terminal {
+        &mut self.terminal
+    }
+
+    /// Handles a byte from the keyboard.
+    pub fn feed_scancode(&mut self, byte: u8) {
+        match self.keyboard.feed(byte) {
+            Some(Key::Bytes(bytes)) => {
+                self.terminal.grid_mut().view_to_bottom();
+                // Either the whole sequence of a key is queued or nothing: a part of it would
+                // be another key.
+                if bytes.len() <= self.input.space() {
+                    self.input.push_some(&bytes);
+                    self.received_bytes += bytes.len() as u64;
+                } else {
+                    self.received_dropped_bytes += bytes.len() as u64;
+                }
+            }
+            Some(Key::ScrollBack) => self.move_view(1),
+            Some(Key::ScrollForward) => self.move_view(-1),
+            None => {}
+        }
+    }
+
+    /// Handles a key event with a Linux key code.
+    pub fn feed_key(&mut self, event: &InputEvent) {
+        for &code in &scancodes(event.code, event.value != 0) {
+            self.feed_scancode(code);
+        }
+    }
+
+    /// The lights, if they have changed.
+    pub fn take_lights(&mut self) -> Option<KeyboardLights> {
+        self.keyboard.take_lights()
+    }
+
+    fn move_view(&mut self, pages: isize) {
+        let page = self.terminal.grid().rows().div_ceil(2) as isize;
+        self.terminal.grid_mut().move_view(pages * page);
+    }
+
+    /// The next byte to send to a PS/2 keyboard, when the controller accepts one.
+    pub fn take_keyboard_command(&mut self) -> Option<u8> {
+        self.keyboard.take_command()
+    }
+
+    pub fn scancodes_ignored(&self) -> u64 {
+        self.keyboard.scancodes_ignored()
+    }
+}
+
+impl Console for TextConsole {
+    fn name(&self) -> &'static str {
+        self.name
+    }
+
+    fn read(&mut self, buffer: &mut [u8]) -> usize {
+        let mut count = 0;
+        while let Some(place) = buffer.get_mut(count)
+            && let Some(byte) = self.input.pop()
+        {
+            *place = byte;
+            count += 1;
+        }
+        count
+    }
+
+    fn write_space(&self) -> usize {
+        SCREEN_WRITE_BYTES
+    }
+
+    fn write(&mut self, bytes: &[u8]) -> usize {
+        let count = bytes.len().min(SCREEN_WRITE_BYTES);
+        self.terminal.write(&bytes[..count]);
+        self.sent_bytes += count as u64;
+        count
+    }
+
+    fn columns(&self) -> Option<u16> {
+        u16::try_from(self.terminal.grid().columns()).ok()
+    }
+
+    fn rows(&self) -> Option<u16> {
+        u16::try_from(self.terminal.grid().rows()).ok()
+    }
+
+    fn view(&self) -> ConsoleView {
+        ConsoleView {
+            name: self.name,
+            received_bytes: self.received_bytes,
+            sent_bytes: self.sent_bytes,
+            receive_dropped_bytes: self.received_dropped_bytes,
+            line_errors: 0,
+        }
+    }
+}

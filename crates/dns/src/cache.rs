@@ -1,0 +1,91 @@
+//! The DNS cache: answers and negative answers (RFC 2308).
+
+use crate::name::Name;
+use crate::view::{Answer, CacheEntryView, Failure, Kind};
+use rayos_base::fixed::Table;
+use rayos_base::limits::DNS_CACHE_MAX;
+use rayos_base::metric::Usage;
+use rayos_base::time::{Duration, Instant};
+
+/// Whatever a server says, longer than this nothing is believed.
+const TTL_MAX: Duration = Duration::from_secs(86_400);
+const NEGATIVE_TTL_MAX: Duration = Duration::from_secs(300);
+
+struct Entry {
+    name: Name,
+    kind: Kind,
+    until: Instant,
+    result: Result<Answer, Failure>,
+}
+
+#[derive(Default)]
+pub struct Cache {
+    entries: Table<Entry, DNS_CACHE_MAX>,
+}
+
+impl Cache {
+    pub fn find(&self, now: Instant, name: &Name, kind: Kind) -> Option<Result<Answer, Failure>> {
+        let mut entries = self.entries.iter().filter(|entry| now < entry.until);
+        let entry = entries.find(|entry| entry.kind == kind && entry.name == *name)?;
+        Some(entry.result.clone().map(|answer| Answer {
+            ttl: entry.until.since(now),
+            took: Duration::ZERO,
+            is_cached: true,
+            ..answer
+        }))
+    }
+
+    pub fn keep(
+        &mut self,
+        now: Instant,
+        (name, kind): (&Name, Kind),
+        ttl: Duration,
+        result: Result<Answer, Failure>,
+    ) {
+        let ttl = ttl.min(match result {
+            Ok(_) => TTL_MAX,
+            Err(_) => NEGATIVE_TTL_MAX,
+        });
+        let is_same = |entry: &Entry| entry.kind == kind && entry.name == *name;
+        if let Some(index) = self.entries.iter().position(is_same) {
+            self.entries.remove(index);
+        }
+        if ttl == Duration::ZERO {
+            return;
+        }
+        let entry = Entry {
+            name: name.clone(),
+            kind,
+            until: now + ttl,
+            result,
+        };
+        self.entries.push_over(entry, |known| known.until);
+    }
+
+    pub fn visit(&self, now: Instant, visit: &mut dyn FnMut(&CacheEntryView<'_>)) {
+        for entry in self.entries.iter().filter(|entry| now < entry.until) {
+            let first = entry.result.as_ref().ok();
+            visit(&CacheEntryView {
+                name: &entry.name,
+                kind: entry.kind,
+                address: first.and_then(|answer| answer.addresses.first().copied()),
+                ttl: entry.until.since(now),
+            });
+        }
+    }
+
+    pub fn len(&self, now: Instant) -> usize {
+        self.entries
+            .iter()
+            .filter(|entry| now < entry.until)
+            .count()
+    }
+
+    pub fn flush(&mut self) {
+        self.entries.retain(|_| false);
+    }
+
+    pub fn usage(&self) -> Usage {
+        self.entries.level("DNS_CACHE_MAX").ring()
+    }
+}

@@ -1,0 +1,131 @@
+//! Types that the users of the resolver see.
+
+use crate::name::Name;
+use core::fmt;
+use core::net::IpAddr;
+use rayos_base::fixed::Vec;
+use rayos_base::limits::DNS_ADDRESSES_MAX;
+use rayos_base::time::Duration;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Kind {
+    A,
+    Aaaa,
+}
+
+impl Kind {
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::A => "a",
+            Self::Aaaa => "aaaa",
+        }
+    }
+
+    /// The number of the record type (RFC 1035, RFC 3596).
+    pub const fn number(self) -> u16 {
+        match self {
+            Self::A => 1,
+            Self::Aaaa => 28,
+        }
+    }
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Answer {
+    /// The name that the addresses belong to, behind all aliases.
+    pub name: Name,
+    pub addresses: Vec<IpAddr, DNS_ADDRESSES_MAX>,
+    /// Addresses beyond those that are kept.
+    pub more: usize,
+    pub ttl: Duration,
+    /// Who said so; `None` for names that nobody is asked about.
+    pub server: Option<IpAddr>,
+    /// From the question to the answer; zero out of the cache.
+    pub took: Duration,
+    pub is_cached: bool,
+}
+
+/// Why there is no answer.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Failure {
+    NoServer,
+    /// The name does not exist.
+    NoSuchName,
+    /// The name exists and has no address of that kind.
+    NoAddress,
+    /// Every server refused or failed.
+    ServersFailed,
+    TimedOut,
+    /// A chain of aliases without end, or a loop.
+    TooManyAliases,
+    /// As many names are being looked up as there can be.
+    Full,
+}
+
+impl fmt::Display for Failure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.sentence())
+    }
+}
+
+impl Failure {
+    pub const fn sentence(self) -> &'static str {
+        match self {
+            Self::NoServer => {
+                "no name server is configured; see dhcp status, or boot with dns=ADDRESS"
+            }
+            Self::NoSuchName => "the name does not exist",
+            Self::NoAddress => "the name has no address of this kind",
+            Self::ServersFailed => "the name servers refused or failed; see net names",
+            Self::TimedOut => "the name servers did not answer; see net names",
+            Self::TooManyAliases => "too many aliases",
+            Self::Full => "too many lookups are running; try again",
+        }
+    }
+}
+
+counters! {
+    /// What became of the questions for names.
+    #[derive(Copy)]
+    pub struct DnsCounters: "dns" {
+        /// Names that were looked up.
+        asked,
+        /// Lookups that the cache answered.
+        cache_hits,
+        /// Lookups that a server answered.
+        answered,
+        /// Lookups that failed.
+        failed,
+        /// Queries sent to name servers.
+        queries_sent,
+        /// Queries sent again.
+        retries,
+        /// Queries sent by TCP.
+        by_tcp,
+        /// Replies from somebody who was not asked.
+        wrong_sender,
+        /// Replies with another number than the query.
+        wrong_id,
+        /// Replies to another question.
+        wrong_question,
+        /// Replies that end in the middle, or whose names run in circles.
+        malformed,
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct DnsView {
+    pub counters: DnsCounters,
+    pub running: usize,
+    pub cached: usize,
+}
+
+/// One remembered answer.
+#[derive(Clone, Copy, Debug)]
+pub struct CacheEntryView<'a> {
+    pub name: &'a Name,
+    pub kind: Kind,
+    /// `None` when it is remembered that there is no address.
+    pub address: Option<IpAddr>,
+    pub ttl: Duration,
+}

@@ -1,0 +1,125 @@
+//! ACPI tables: cores, interrupts, timer, power.
+//!
+//! Tables are read once at boot and copied into plain data. They are not trusted: lengths,
+//! checksums and counts are validated. AML is not interpreted; the one value that is needed
+//! for power-off is found by its byte pattern.
+
+mod madt;
+mod mcfg;
+mod power;
+mod srat;
+mod tables;
+mod tpm2;
+
+pub use mcfg::PciMemory;
+pub use power::{PowerButton, PowerOff, Register, Reset, Space};
+
+use rayos_base::fixed::Vec;
+use rayos_base::limits::CORES_MAX;
+use rayos_base::numa::Topology;
+use rayos_base::tpm::TpmTable;
+use tables::{Reader, Table};
+
+/// An interrupt source override.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Override {
+    pub legacy: u8,
+    pub line: u32,
+    pub is_active_low: bool,
+    pub is_level: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct IoApic {
+    pub address: u64,
+    pub first_line: u32,
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct Acpi {
+    pub local_apic: u64,
+    /// Local APIC IDs of the usable cores, in table order.
+    pub cores: Vec<u32, CORES_MAX>,
+    /// Usable cores beyond `CORES_MAX`.
+    pub cores_more: usize,
+    pub io_apics: Vec<IoApic, 8>,
+    pub overrides: Vec<Override, 16>,
+    pub hpet: Option<u64>,
+    /// PCI configuration space in memory.
+    pub pci: Option<PciMemory>,
+    pub tpm: Option<TpmTable>,
+    pub reset: Option<Reset>,
+    pub power_off: Option<PowerOff>,
+    pub power_button: Option<PowerButton>,
+    pub topology: Topology,
+    /// The register of the real-time clock that holds the century.
+    pub century: Option<u8>,
+    /// Is there a keyboard controller, according to the tables?
+    pub has_keyboard_controller: Option<bool>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum AcpiError {
+    NoRoot,
+    BadRoot,
+    NoInterruptTable,
+}
+
+impl AcpiError {
+    pub const fn reason(self) -> &'static str {
+        match self {
+            Self::NoRoot => "no ACPI root table found",
+            Self::BadRoot => "the ACPI root table is damaged",
+            Self::NoInterruptTable => "the ACPI tables have no interrupt table (MADT)",
+        }
+    }
+}
+
+impl Acpi {
+    /// Reads the tables from `root`, or searches for the root where BIOSes keep it.
+    pub fn read(root: Option<u64>, read: Reader<'_, '_>) -> Result<Self, AcpiError> {
+        let root = root
+            .filter(|root| *root != 0)
+            .or_else(|| tables::search_root(read));
+        let root = root.ok_or(AcpiError::NoRoot)?;
+        let list = tables::list(root, read).ok_or(AcpiError::BadRoot)?;
+        let mut acpi = Self::default();
+        let mut has_madt = false;
+        for address in list.addresses() {
+            let Some(table) = Table::read(address, read) else {
+                continue;
+            };
+            match table.signature() {
+                b"APIC" => {
+                    has_madt = true;
+                    madt::parse(&table, &mut acpi);
+                }
+                b"HPET" => acpi.hpet = table.u64_at(44).filter(|address| *address != 0),
+                b"MCFG" => acpi.pci = mcfg::parse(&table),
+                b"SRAT" => acpi.topology = srat::parse(&table),
+                b"TPM2" => acpi.tpm = tpm2::parse(&table),
+                b"FACP" => power::parse(&table, &mut acpi, read),
+                _ => {}
+            }
+        }
+        if has_madt {
+            Ok(acpi)
+        } else {
+            Err(AcpiError::NoInterruptTable)
+        }
+    }
+
+    /// Where the legacy interrupt `irq` is connected.
+    pub fn line_of(&self, irq: u8) -> Override {
+        let own = self.overrides.iter().find(|entry| entry.legacy == irq);
+        own.copied().unwrap_or(Override {
+            legacy: irq,
+            line: u32::from(irq),
+            is_active_low: false,
+            is_level: false,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests;

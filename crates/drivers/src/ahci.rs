@@ -1,0 +1,451 @@
+//! SATA disks on an AHCI controller (AHCI 1.3.1, ACS-3), with command queuing.
+//!
+//! Each port is a task of its own. Invariants: a command that is not queued runs alone; requests
+//! return only after their port has completed them or has stopped.
+
+use crate::controller::disk::{ANSWER_MILLIS, Command, Geometry, Pieces, Requests};
+use crate::controller::unit::Unit;
+use crate::controller::{
+    ControllerKind, Error, Host, PAGE_BYTES, Result, Task, all, invalid, printable, until,
+    with_events,
+};
+use alloc::boxed::Box;
+use core::cell::Cell;
+use rayos_base::disk::DiskOperation::{self, Discard, Flush, Read};
+use rayos_base::disk::SECTOR_BYTES;
+use rayos_base::limits::{BLOCK_REQUEST_BYTES_MAX, IO_PIECES_MAX};
+use rayos_platform::memory::SharedMemory;
+
+pub const KIND: ControllerKind = ControllerKind {
+    name: "ahci",
+    drives: |it| (it.class, it.subclass, it.interface) == (1, 6, 1),
+    bars: &[5],
+    uses_message_table: false,
+    run: |host| Box::pin(run(host)),
+    halt: |host| host.write(CONTROL, ENABLED | RESET),
+};
+
+const CAPABILITIES: usize = 0x00;
+const CAN_QUEUE: u32 = 1 << 30;
+const HAS_64_BITS: u32 = 1 << 31;
+const CONTROL: usize = 0x04;
+const RESET: u32 = 1;
+const INTERRUPTS: u32 = 1 << 1;
+const ENABLED: u32 = 1 << 31;
+const INTERRUPTED_PORTS: usize = 0x08;
+const PORTS: usize = 0x0c;
+const MORE_CAPABILITIES: usize = 0x24;
+const OWNERSHIP: usize = 0x28;
+
+// Of a port.
+const LIST: usize = 0x00;
+const RECEIVED: usize = 0x08;
+const EVENTS: usize = 0x10;
+const WANTED_EVENTS: usize = 0x14;
+const COMPLETED: u32 = 0b1011;
+const LINK_CHANGED: u32 = 1 << 6 | 1 << 22;
+const BUS_ERRORS: u32 = 1 << 24 | 7 << 27;
+const DISK_ERROR: u32 = 1 << 30;
+const COMMAND: usize = 0x18;
+const START: u32 = 1;
+/// Spun up, powered, and receiving the disk's answers.
+const LISTEN: u32 = 1 << 1 | 1 << 2 | 1 << 4;
+const RUNNING: u32 = 1 << 15;
+const DISK_STATUS: usize = 0x20;
+const FAILED: u32 = 0x21;
+const BUSY: u32 = 0x88;
+const SIGNATURE: usize = 0x24;
+const LINK_STATUS: usize = 0x28;
+const LINK_CONTROL: usize = 0x2c;
+const NO_POWER_SAVING: u32 = 3 << 8;
+const LINK_ERRORS: usize = 0x30;
+const QUEUED: usize = 0x34;
+const ISSUED: usize = 0x38;
+
+const IDENTIFY: u8 = 0xec;
+const FLUSH: u8 = 0xea;
+const STANDBY: u8 = 0xe0;
+
+// A port's page: the command list, received answers, and a sector of data.
+const RECEIVED_AT: usize = 1024;
+const DATA_AT: usize = 2048;
+const TABLE_BYTES: usize = 128 + 16 * IO_PIECES_MAX;
+
+#[derive(Default)]
+struct AtaCommand {
+    code: u8,
+    features: u16,
+    block: u64,
+    count: u16,
+    is_write: bool,
+}
+
+struct Port<'a> {
+    host: &'a Host,
+    number: usize,
+    capabilities: u32,
+    events: &'a Cell<u32>,
+    page: SharedMemory,
+}
+
+const fn register(port: usize, offset: usize) -> usize {
+    0x100 + 0x80 * port + offset
+}
+
+fn ones(mut bits: u32) -> impl Iterator<Item = usize> {
+    core::iter::from_fn(move || {
+        let index = bits.trailing_zeros() as usize;
+        bits &= bits.checked_sub(1)?;
+        Some(index)
+    })
+}
+
+async fn run(host: &Host) -> Result {
+    if host.read(MORE_CAPABILITIES) & 1 != 0 {
+        host.write(OWNERSHIP, host.read(OWNERSHIP) | 2);
+        // A firmware that does not let go loses the controller in the reset (10.6.3).
+        let _ = host.wait_for_zero("hand-over", 2000, (OWNERSHIP, 1)).await;
+    }
+    host.write(CONTROL, ENABLED);
+    let (capabilities, ports) = (host.read(CAPABILITIES), host.read(PORTS));
+    if capabilities & HAS_64_BITS == 0 {
+        return Err(Error::Lacks("64-bit addresses"));
+    }
+    if ports == 0 || register(ports.ilog2() as usize + 1, 0) > host.bars[0].bytes() {
+        return invalid("port map", ports);
+    }
+    host.write(CONTROL, ENABLED | RESET);
+    host.wait_for_zero("reset", 1000, (CONTROL, RESET)).await?;
+    host.write(CONTROL, ENABLED);
+    // Some controllers forget what the firmware has set.
+    host.write(PORTS, ports);
+    host.allow_memory_access().await;
+    host.write(CONTROL, ENABLED | INTERRUPTS);
+
+    let events = [const { Cell::new(0) }; 32];
+    let tasks = ones(ports).map(|number| {
+        let (events, page) = (&events[number], host.allocate(PAGE_BYTES)?);
+        Ok(Box::pin(
+            Port {
+                host,
+                number,
+                capabilities,
+                events,
+                page,
+            }
+            .run(),
+        ) as Task<'_>)
+    });
+    let tasks = tasks.collect::<Result<_>>()?;
+    host.is_started.set(true);
+    let collect = || {
+        if host.is_interrupted.get() {
+            collect_events(host, ports, &events);
+        }
+        Ok(())
+    };
+    with_events(collect, all(tasks)).await
+}
+
+/// 10.7.2.1.
+fn collect_events(host: &Host, ports: u32, events: &[Cell<u32>; 32]) {
+    let interrupted = host.read(INTERRUPTED_PORTS);
+    for port in ones(interrupted & ports) {
+        let new = host.read(register(port, EVENTS));
+        if new & LINK_CHANGED != 0 {
+            host.write(register(port, LINK_ERRORS), u32::MAX);
+        }
+        host.write(register(port, EVENTS), new);
+        events[port].update(|old| old | new);
+    }
+    if interrupted != 0 {
+        host.write(INTERRUPTED_PORTS, interrupted);
+    }
+}
+
+impl Port<'_> {
+    fn read(&self, offset: usize) -> u32 {
+        self.host.read(register(self.number, offset))
+    }
+
+    fn write(&self, offset: usize, value: u32) {
+        self.host.write(register(self.number, offset), value);
+    }
+
+    async fn run(self) -> Result {
+        let (host, page) = (self.host, self.page.device_address());
+        host.write_address(register(self.number, LIST), page);
+        host.write_address(register(self.number, RECEIVED), page + RECEIVED_AT as u64);
+        self.write(
+            WANTED_EVENTS,
+            COMPLETED | LINK_CHANGED | BUS_ERRORS | DISK_ERROR,
+        );
+        let mut tables = None;
+        while !host.is_powering_off.get() {
+            let unit = host.unit(&[self.number as u32]);
+            if let Err(error) = self.drive(&unit, &mut tables).await {
+                self.stop().await?;
+                if host.on_unit_error(&unit, error) {
+                    continue;
+                }
+            }
+            until(|| self.events.take() & LINK_CHANGED != 0 || host.is_powering_off.get()).await;
+            unit.shown.borrow_mut().errors = 0;
+        }
+        Ok(())
+    }
+
+    /// Ends all commands and resets the disk (10.4.2).
+    async fn stop(&self) -> Result {
+        self.write(COMMAND, self.read(COMMAND) & !START | LISTEN);
+        let running = (register(self.number, COMMAND), RUNNING);
+        self.host.wait_for_zero("port stop", 1000, running).await?;
+        self.write(LINK_CONTROL, NO_POWER_SAVING | 1);
+        self.host.pause(2).await;
+        self.write(LINK_CONTROL, NO_POWER_SAVING);
+        // A disk shows itself within 10 ms. The link's return is no reason to start anew.
+        let link = || self.read(LINK_STATUS) & 15;
+        if self
+            .host
+            .wait_for("disk", 30, || link() & 1 != 0)
+            .await
+            .is_ok()
+        {
+            let _ = self.host.wait_for("link", 1000, || link() == 3).await;
+        }
+        self.forget_events();
+        Ok(())
+    }
+
+    fn forget_events(&self) {
+        self.write(LINK_ERRORS, u32::MAX);
+        self.write(EVENTS, u32::MAX);
+        self.events.set(0);
+    }
+
+    fn check_link(&self) -> Result {
+        (self.read(LINK_STATUS) & 15 == 3)
+            .then_some(())
+            .ok_or(Error::Gone)
+    }
+
+    async fn restart(&self) -> Result {
+        self.stop().await?;
+        self.check_link()?;
+        let busy = (register(self.number, DISK_STATUS), BUSY);
+        self.host.wait_for_zero("spin-up", 31_000, busy).await?;
+        self.forget_events();
+        self.write(COMMAND, self.read(COMMAND) | START);
+        Ok(())
+    }
+
+    async fn drive(&self, unit: &Unit, tables: &mut Option<SharedMemory>) -> Result {
+        self.restart().await?;
+        let signature = self.read(SIGNATURE) >> 16;
+        if signature != 0 {
+            let what = if signature == 0xeb14 {
+                "optical drive"
+            } else {
+                "SATA device"
+            };
+            unit.describe(what, "".into());
+            unit.become_idle("no driver".into());
+            self.host.remove_disk(unit);
+            return Ok(());
+        }
+        let tables = match tables {
+            Some(tables) => tables,
+            None => tables.insert(self.host.allocate(32 * TABLE_BYTES)?),
+        };
+        self.ask(tables, IDENTIFY, &[self.data()]).await?;
+        let disk = self.host.offer_disk(unit, self.identity(unit)?)?;
+        self.serve(&disk, tables).await?;
+        // A disk that loses its power while it spins parks its heads the hard way.
+        self.ask(tables, FLUSH, &[]).await?;
+        self.ask(tables, STANDBY, &[]).await
+    }
+
+    fn data(&self) -> (u64, u32) {
+        (
+            self.page.device_address() + DATA_AT as u64,
+            SECTOR_BYTES as u32,
+        )
+    }
+
+    /// ACS-3, 7.12.7.
+    fn identity(&self, unit: &Unit) -> Result<Geometry> {
+        let word = |index: usize| self.page.read_u16(DATA_AT + 2 * index);
+        let text =
+            |words: core::ops::Range<usize>| printable(words.flat_map(|it| word(it).to_be_bytes()));
+        unit.describe("SATA disk", text(27..47));
+        if word(83) & 1 << 10 == 0 {
+            return Err(Error::Lacks("48-bit block numbers"));
+        }
+        let blocks = self.page.read_u64(DATA_AT + 200);
+        if blocks >> 48 != 0 {
+            return invalid("capacity in blocks", blocks);
+        }
+        let can_queue = self.capabilities & CAN_QUEUE != 0 && word(76) & 1 << 8 != 0;
+        let last_slot = usize::from(word(75) & 31).min(self.capabilities as usize >> 8 & 31);
+        Ok(Geometry {
+            serial: text(10..20),
+            blocks,
+            block_bytes: match word(106) & 0xd000 {
+                0x5000 => 2 * (u64::from(word(118)) << 16 | u64::from(word(117))),
+                _ => SECTOR_BYTES as u64,
+            },
+            // Even if it is off now: a reset may switch it on.
+            has_write_cache: (word(82) | word(85)) & 1 << 5 != 0,
+            can_discard: word(169) & 1 != 0,
+            slots: if can_queue { last_slot + 1 } else { 1 },
+            command_bytes_max: BLOCK_REQUEST_BYTES_MAX,
+            ..Geometry::default()
+        })
+    }
+
+    /// Runs a command of the driver's own on an idle port.
+    async fn ask(&self, tables: &SharedMemory, code: u8, pieces: &[(u64, u32)]) -> Result {
+        self.prepare(
+            tables,
+            0,
+            &AtaCommand {
+                code,
+                ..AtaCommand::default()
+            },
+            pieces,
+        );
+        self.write(ISSUED, 1);
+        let is_over = || self.read(ISSUED) & 1 == 0 || self.events.get() & !COMPLETED != 0;
+        self.host
+            .wait_for("disk command", ANSWER_MILLIS, is_over)
+            .await?;
+        match self.read(DISK_STATUS) {
+            status if status & FAILED == 0 && self.read(ISSUED) & 1 == 0 => Ok(()),
+            status => invalid("disk status", status),
+        }
+    }
+
+    /// Until the power is to go.
+    async fn serve(&self, disk: &Requests, tables: &SharedMemory) -> Result {
+        let can_queue =
+            |it: DiskOperation| disk.geometry.slots > 1 && !matches!(it, Flush | Discard);
+        let mut pieces = Pieces::new();
+        let (mut active, mut is_queued, mut suspects) = (0_u32, false, 0_u32);
+        loop {
+            if self.take_completions(disk, &mut active, is_queued)? {
+                // An error ends all queued commands. Repeated one by one, only the bad one fails.
+                self.restart().await?;
+                match active.count_ones() {
+                    0 => return invalid("error without a command", self.read(DISK_STATUS)),
+                    1 => disk.complete(active.ilog2() as usize, false)?,
+                    _ => suspects = active,
+                }
+                ones(core::mem::take(&mut active)).for_each(|slot| disk.repeat(slot));
+            }
+            if active == 0 && self.host.is_powering_off.get() {
+                return Ok(());
+            }
+            let (now, before) = (self.host.now.get(), active);
+            disk.check_age(now)?;
+            while (active == 0 || is_queued && suspects == 0 && disk.peek().is_some_and(can_queue))
+                && let Some(command) = disk.take(now, &mut pieces)
+            {
+                let bit = 1 << command.slot;
+                is_queued = can_queue(command.operation) && suspects & bit == 0;
+                (active, suspects) = (active | bit, suspects & !bit);
+                let encoded = self.encode(command, is_queued, &mut pieces);
+                self.prepare(tables, command.slot, &encoded, &pieces);
+            }
+            if active != before {
+                if is_queued {
+                    self.write(QUEUED, active & !before);
+                }
+                self.write(ISSUED, active & !before);
+            }
+            self.host.turn().await;
+        }
+    }
+
+    /// Says whether the disk has failed one of the active commands.
+    fn take_completions(&self, disk: &Requests, active: &mut u32, is_queued: bool) -> Result<bool> {
+        let events = self.events.take();
+        if events & (LINK_CHANGED | BUS_ERRORS) != 0 {
+            self.check_link()?;
+            return invalid("port interrupt status", events);
+        }
+        if events == 0 || events & DISK_ERROR != 0 {
+            return Ok(events != 0);
+        }
+        let running = self.read(if is_queued { QUEUED } else { ISSUED });
+        if running & !*active != 0 {
+            return invalid("set of running commands", running);
+        }
+        if !is_queued && running != *active && self.read(DISK_STATUS) & FAILED != 0 {
+            return Ok(true);
+        }
+        ones(*active & !running).try_for_each(|slot| disk.complete(slot, true))?;
+        *active = running;
+        Ok(false)
+    }
+
+    fn encode(&self, command: Command, is_queued: bool, pieces: &mut Pieces) -> AtaCommand {
+        let (block, blocks, tag) = (
+            command.block,
+            command.blocks as u16,
+            (command.slot << 3) as u16,
+        );
+        let (code, features, block, count) = match command.operation {
+            Flush => (FLUSH, 0, 0, 0),
+            Discard => {
+                self.page.write_bytes(DATA_AT, &[0; SECTOR_BYTES]);
+                self.page
+                    .write_u64(DATA_AT, u64::from(blocks) << 48 | block);
+                pieces.push(self.data());
+                (0x06, 1, 0, 1)
+            }
+            Read if is_queued => (0x60, blocks, block, tag),
+            _ if is_queued => (0x61, blocks, block, tag),
+            Read => (0x25, 0, block, blocks),
+            _ => (0x35, 0, block, blocks),
+        };
+        AtaCommand {
+            code,
+            features,
+            block,
+            count,
+            is_write: command.operation.is_change(),
+        }
+    }
+
+    /// Writes the header and the table of a command (4.2.2, 4.2.3).
+    fn prepare(&self, tables: &SharedMemory, slot: usize, it: &AtaCommand, pieces: &[(u64, u32)]) {
+        let at = slot * TABLE_BYTES;
+        let (block, features) = (it.block.to_le_bytes(), it.features.to_le_bytes());
+        let first = [
+            0x27,
+            0x80,
+            it.code,
+            features[0],
+            block[0],
+            block[1],
+            block[2],
+            0x40,
+        ];
+        tables.write_u64(at, u64::from_le_bytes(first));
+        tables.write_u32(
+            at + 8,
+            u32::from_le_bytes([block[3], block[4], block[5], features[1]]),
+        );
+        tables.write_u32(at + 12, it.count.into());
+        for (index, (address, bytes)) in pieces.iter().enumerate() {
+            tables.write_u64(at + 128 + 16 * index, *address);
+            tables.write_u32(at + 140 + 16 * index, bytes - 1);
+        }
+        self.page.write_u64(
+            32 * slot,
+            (pieces.len() as u64) << 16 | u64::from(it.is_write) << 6 | 5,
+        );
+        self.page
+            .write_u64(32 * slot + 8, tables.device_address() + at as u64);
+    }
+}

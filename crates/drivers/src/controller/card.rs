@@ -1,0 +1,484 @@
+//! A network port over two descriptor rings that a card works off in order.
+//!
+//! The port outlives its card, because frames that the stack holds return to its pools.
+//! Invariant: every buffer is in a pool, in one of the two rings, or with the caller.
+
+use super::{Error, Host, Result, invalid};
+use crate::virtio::network::frames::{ETHERNET_BYTES, Frames, Plan};
+use crate::virtio::protocol_error::ProtocolError;
+use alloc::boxed::Box;
+use alloc::collections::VecDeque;
+use alloc::rc::Rc;
+use alloc::vec::Vec;
+use rayos_base::buffer::Buffer;
+use rayos_base::limits::{
+    NETWORK_RECEIVE_FRAMES_MAX, NETWORK_SEND_FRAMES_MAX, NETWORK_SEND_SEGMENTS_MAX,
+};
+use rayos_base::network_port::{FRAME_START, Frame, NetworkPort, Offload, PortCounters, PortFacts};
+use rayos_base::time::{Duration, Instant};
+use rayos_platform::memory;
+
+pub const MTU: usize = 1500;
+/// What a card may write to a buffer. Buffers are whole pages, so it fits.
+pub const RECEIVE_BYTES: usize = 2048;
+pub const RECEIVE_ENTRIES: usize = 2 * NETWORK_RECEIVE_FRAMES_MAX;
+pub const SEND_ENTRIES: usize = 1024;
+/// Bytes that every card takes in one descriptor.
+pub const PIECE_BYTES: usize = 4096;
+const SEGMENTS_BYTES_MAX: usize = 65_535;
+/// Descriptors of the largest frame, one for its offloads, and the gap before the ring's head.
+const FRAME_ENTRIES_MAX: usize = SEGMENTS_BYTES_MAX.div_ceil(PIECE_BYTES) + 2;
+/// Receive buffers that the card is told about together.
+const BATCH: usize = 32;
+/// Sent frames raise no interrupt; a stack that waits for buffers looks again after this time.
+const SEND_POLL: Duration = Duration::from_micros(200);
+const SEND_LIMIT: Duration = Duration::from_secs(10);
+
+/// The descriptors of a type of card. Positions count from its start and do not wrap.
+pub trait Rings {
+    /// Does the card complete checksums and cut TCP segments?
+    fn has_offloads(&self) -> bool {
+        true
+    }
+    /// Where in its buffer a received frame begins.
+    fn frame_start(&self) -> usize {
+        FRAME_START
+    }
+    fn send_entries(&self) -> usize {
+        SEND_ENTRIES
+    }
+    fn add_buffer(&self, at: usize, address: u64);
+    fn publish_buffers(&self, host: &Host, end: usize);
+    /// Bytes of the frame in that buffer, once there is one; 0 for a damaged frame.
+    fn received(&mut self, at: usize) -> Result<Option<usize>>;
+    /// Writes the descriptors of a frame; returns the position behind them.
+    fn add_frame(&mut self, at: usize, piece: (u64, usize), tcp: Option<TcpOffload>) -> usize;
+    fn publish_frames(&self, host: &Host, end: usize);
+    /// Has the card sent the frame that ends before this position?
+    fn is_sent(&mut self, end: usize) -> Result<bool>;
+}
+
+/// A started card and its hardware address.
+pub struct Offer(Box<dyn Rings>, [u8; 6]);
+
+impl Host {
+    /// Offers a card whose address is in these two registers.
+    pub fn offer_card(&self, rings: Box<dyn Rings>, low: u32, high: u32) -> Result {
+        let number = u64::from(high & 0xffff) << 32 | u64::from(low);
+        if number == 0 || number & 1 != 0 {
+            return invalid("hardware address", number);
+        }
+        let [address @ .., _, _] = number.to_le_bytes();
+        self.card.set(Some(Offer(rings, address)));
+        self.has_news.set(true);
+        self.is_started.set(true);
+        Ok(())
+    }
+}
+
+/// Where the headers of a TCP segment are, whose checksum the card completes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub struct TcpOffload {
+    pub is_ipv6: bool,
+    pub ip: u32,
+    pub tcp: u32,
+    pub payload: u32,
+    /// 0 if the card is not to cut it.
+    pub segment_bytes: u32,
+}
+
+pub struct Card {
+    facts: PortFacts,
+    frames: Frames,
+    counters: PortCounters,
+    session: Option<Session>,
+}
+
+struct Session {
+    host: Rc<Host>,
+    rings: Box<dyn Rings>,
+    frame_start: usize,
+    error: Option<Error>,
+    buffers: VecDeque<Buffer>,
+    /// The position of the first of them, and the end that the card knows.
+    receive_at: usize,
+    buffers_published: usize,
+    buffers_wanted: usize,
+    lent: usize,
+    is_polled: bool,
+    /// Frames with the card: where their descriptors end, and the owners of borrowed ones.
+    sending: VecDeque<(usize, Option<u8>, Frame)>,
+    sent_to: usize,
+    send_at: usize,
+    frames_published: usize,
+    /// How far the card had come with sending, and since when.
+    progress: (usize, Instant),
+    is_awaited: bool,
+}
+
+impl Card {
+    pub fn new(name: &'static str) -> Self {
+        Self {
+            facts: PortFacts {
+                name,
+                hardware_address: [0; 6],
+                is_link_up: false,
+                mtu: MTU,
+                completes_checksums: true,
+                segments_bytes_max: 0,
+            },
+            frames: Frames::default(),
+            counters: PortCounters::default(),
+            session: None,
+        }
+    }
+
+    pub fn attach(&mut self, host: Rc<Host>, Offer(rings, address): Offer) -> Result {
+        let plan = Plan {
+            packet_bytes: RECEIVE_BYTES,
+            receives_large: false,
+            sends_large: rings.has_offloads(),
+            receive: NETWORK_RECEIVE_FRAMES_MAX,
+            send_small: NETWORK_SEND_FRAMES_MAX,
+            // More would not fit into the ring.
+            send_large: NETWORK_SEND_SEGMENTS_MAX / 2,
+        };
+        let plan = plan.fit(memory::free_bytes().saturating_add(self.frames.bytes()));
+        self.frames.prepare(&plan)?;
+        self.facts.hardware_address = address;
+        self.facts.completes_checksums = rings.has_offloads();
+        self.facts.segments_bytes_max = if plan.sends_large {
+            SEGMENTS_BYTES_MAX
+        } else {
+            0
+        };
+        self.session = Some(Session {
+            progress: (0, host.now.get()),
+            host,
+            frame_start: rings.frame_start(),
+            rings,
+            error: None,
+            buffers: VecDeque::with_capacity(plan.receive),
+            receive_at: 0,
+            buffers_published: 0,
+            buffers_wanted: plan.receive,
+            lent: 0,
+            is_polled: false,
+            sending: VecDeque::new(),
+            sent_to: 0,
+            send_at: 0,
+            frames_published: 0,
+            is_awaited: false,
+        });
+        self.refill();
+        Ok(())
+    }
+
+    /// Takes all buffers back from a card that cannot access memory any more.
+    pub fn detach(&mut self) {
+        if let Some(session) = self.session.take() {
+            session
+                .buffers
+                .into_iter()
+                .for_each(|it| self.frames.put(it));
+            session
+                .sending
+                .into_iter()
+                .for_each(|it| release(&mut self.frames, it));
+            self.frames.set_wanted(0);
+        }
+    }
+
+    /// Called before the loop sleeps; true if it must not.
+    pub fn rest(&mut self, now: Instant) -> Result<bool> {
+        self.reclaim_sent();
+        self.refill();
+        let Some(session) = &mut self.session else {
+            return Ok(false);
+        };
+        session.error.map_or(Ok(()), Err)?;
+        let now = now - session.host.paused.get();
+        let is_busy = session.sent_to < session.frames_published && session.host.is_link_up.get();
+        if !is_busy || session.progress.0 != session.sent_to {
+            session.progress = (session.sent_to, now);
+        } else if now.since(session.progress.1) >= SEND_LIMIT {
+            return Err(ProtocolError::Timeout {
+                name: "transmission",
+            }
+            .into());
+        }
+        let is_awaited = core::mem::take(&mut session.is_awaited);
+        if is_awaited && is_busy {
+            session.host.wake_at(now + SEND_POLL);
+        }
+        let has_room_again = is_awaited && session.sending.is_empty();
+        Ok(session.is_polled || has_room_again || session.has_received()?)
+    }
+
+    fn refill(&mut self) {
+        let Some(session) = &mut self.session else {
+            return;
+        };
+        let wanted = session.buffers_wanted.saturating_sub(session.lent);
+        let mut end = session.receive_at + session.buffers.len();
+        while session.buffers.len() < wanted
+            && let Some(buffer) = self.frames.take_to_receive()
+        {
+            session
+                .rings
+                .add_buffer(end, buffer.device_address() + session.frame_start as u64);
+            session.buffers.push_back(buffer);
+            end += 1;
+        }
+        self.frames
+            .set_wanted(wanted.saturating_sub(session.buffers.len()));
+        // Register writes are slow, so they wait while the card has plenty of buffers.
+        if end - session.buffers_published >= (session.buffers.len() / 4).clamp(1, BATCH) {
+            session.buffers_published = end;
+            session.rings.publish_buffers(&session.host, end);
+        }
+    }
+
+    fn reclaim_sent(&mut self) {
+        let Some(session) = &mut self.session else {
+            return;
+        };
+        while let Some(&(end, ..)) = session.sending.front() {
+            let is_sent = session.rings.is_sent(end);
+            session.error = session.error.or(is_sent.err());
+            let Some(sent) = session.sending.pop_front_if(|_| is_sent == Ok(true)) else {
+                return;
+            };
+            session.sent_to = end;
+            release(&mut self.frames, sent);
+        }
+    }
+
+    fn send(&mut self, mut frame: Frame, owner: Option<u8>) -> core::result::Result<(), Frame> {
+        if self.session.as_ref().is_some_and(Session::is_full) {
+            self.flush();
+            self.reclaim_sent();
+        }
+        let session = self.session.as_mut();
+        let session = session.filter(|it| it.host.is_link_up.get() && !it.is_full());
+        let Some((session, tcp)) = session.and_then(|it| Some((it, prepare(&mut frame)?))) else {
+            self.counters.send_refused += 1;
+            return Err(frame);
+        };
+        self.counters.sent_frames += 1;
+        self.counters.sent_bytes += frame.len() as u64;
+        let address = frame.buffer().device_address() + frame.window().start as u64;
+        session.send_at = session
+            .rings
+            .add_frame(session.send_at, (address, frame.len()), tcp);
+        session.sending.push_back((session.send_at, owner, frame));
+        Ok(())
+    }
+}
+
+impl Session {
+    fn is_full(&self) -> bool {
+        self.send_at - self.sent_to + FRAME_ENTRIES_MAX > self.rings.send_entries()
+    }
+
+    /// A buffer that the card has skipped would hold up all frames behind it for ever.
+    fn has_received(&mut self) -> Result<bool> {
+        if self.peek()?.is_some() {
+            return Ok(true);
+        }
+        let has_next =
+            self.buffers.len() > 1 && self.rings.received(self.receive_at + 1)?.is_some();
+        match has_next && self.peek()?.is_none() {
+            true => invalid(
+                "skipped descriptor",
+                (self.receive_at % RECEIVE_ENTRIES) as u64,
+            ),
+            false => Ok(has_next),
+        }
+    }
+
+    fn peek(&mut self) -> Result<Option<usize>> {
+        if self.buffers.is_empty() {
+            return Ok(None);
+        }
+        match self.rings.received(self.receive_at)? {
+            Some(bytes) if bytes > RECEIVE_BYTES => invalid("frame length", bytes as u64),
+            bytes => Ok(bytes),
+        }
+    }
+}
+
+fn release(frames: &mut Frames, (_, owner, frame): (usize, Option<u8>, Frame)) {
+    match owner {
+        Some(owner) => frames.borrowed.push((owner, frame)),
+        None => frames.put(frame.into_buffer()),
+    }
+}
+
+/// What the card is to do with a frame; `None` if it cannot be sent. Emulated cards look for the
+/// headers themselves, so only plain TCP is left to them, and nothing in a tunnel.
+fn prepare(frame: &mut Frame) -> Option<Option<TcpOffload>> {
+    let pending = frame.pending;
+    let bytes = frame.bytes_mut();
+    let is_short = (ETHERNET_BYTES..=RECEIVE_BYTES).contains(&bytes.len());
+    let Some((start, place)) = pending.open_checksum() else {
+        return is_short.then_some(None);
+    };
+    let open = u16::from_be_bytes(*bytes.get(place..)?.first_chunk()?);
+    let tcp = find_tcp(bytes).filter(|it| it.tcp as usize == start && place == start + 16);
+    let (checksum, tcp) = match (tcp, pending) {
+        (
+            Some(mut tcp),
+            Offload::Segments {
+                segment_bytes: size @ 1..=1460,
+                ..
+            },
+        ) if (tcp.payload as usize + usize::from(size) + 1..=SEGMENTS_BYTES_MAX)
+            .contains(&bytes.len()) =>
+        {
+            tcp.segment_bytes = size.into();
+            if !tcp.is_ipv6 {
+                bytes[tcp.ip as usize + 10..][..2].fill(0);
+            }
+            // The card adds the length of each segment to the pseudo header's sum.
+            let length = (bytes.len() - start) as u16;
+            (fold(u64::from(open) + u64::from(!length)), Some(tcp))
+        }
+        _ if !is_short => return None,
+        (Some(tcp), _) => (open, Some(tcp)),
+        (None, _) => (checksum(&bytes[start..]), None),
+    };
+    bytes[place..place + 2].copy_from_slice(&checksum.to_be_bytes());
+    Some(tcp)
+}
+
+fn find_tcp(frame: &[u8]) -> Option<TcpOffload> {
+    const TCP: u8 = 6;
+    let ip = if frame.get(12..14)? == [0x81, 0] {
+        18
+    } else {
+        14
+    };
+    let header = frame.get(ip..ip + 20)?;
+    let (is_ipv6, tcp) = match frame[ip - 2..ip] {
+        [0x08, 0x00] if header[9] == TCP => (false, ip + usize::from(header[0] & 15) * 4),
+        [0x86, 0xdd] if header[6] == TCP => (true, ip + 40),
+        _ => return None,
+    };
+    Some(TcpOffload {
+        is_ipv6,
+        ip: ip as u32,
+        tcp: tcp as u32,
+        payload: tcp as u32 + u32::from(frame.get(tcp + 12)? >> 4) * 4,
+        segment_bytes: 0,
+    })
+}
+
+/// RFC 1071; never 0, which means "no checksum" in UDP.
+fn checksum(bytes: &[u8]) -> u16 {
+    let (words, rest) = bytes.as_chunks();
+    let mut last = [0; 4];
+    last[..rest.len()].copy_from_slice(rest);
+    let words = words.iter().chain([&last]);
+    !fold(words.map(|it| u64::from(u32::from_be_bytes(*it))).sum())
+}
+
+const fn fold(sum: u64) -> u16 {
+    (sum % 0xffff) as u16
+}
+
+impl NetworkPort for Card {
+    fn facts(&self) -> PortFacts {
+        PortFacts {
+            is_link_up: self
+                .session
+                .as_ref()
+                .is_some_and(|it| it.host.is_link_up.get()),
+            ..self.facts
+        }
+    }
+
+    fn receive(&mut self) -> Option<Frame> {
+        let session = self.session.as_mut()?;
+        loop {
+            let bytes = session
+                .peek()
+                .inspect_err(|it| session.error = Some(*it))
+                .ok()??;
+            let buffer = session.buffers.pop_front()?;
+            session.receive_at += 1;
+            if bytes >= ETHERNET_BYTES {
+                self.counters.received_frames += 1;
+                self.counters.received_bytes += bytes as u64;
+                return Some(Frame::new(
+                    buffer,
+                    session.frame_start..session.frame_start + bytes,
+                ));
+            }
+            self.counters.receive_errors += 1;
+            self.frames.put(buffer);
+        }
+    }
+
+    fn recycle(&mut self, frame: Frame) {
+        self.frames.put(frame.into_buffer());
+        self.refill();
+    }
+
+    fn take_frame(&mut self, bytes: usize) -> Option<Frame> {
+        self.frames.take_to_send(bytes).or_else(|| {
+            self.reclaim_sent();
+            let session = self.session.as_mut()?;
+            let frame = self.frames.take_to_send(bytes);
+            session.is_awaited |= frame.is_none() && !session.sending.is_empty();
+            frame
+        })
+    }
+
+    fn transmit(&mut self, mut frame: Frame, offload: Offload) {
+        frame.pending = offload;
+        if let Err(frame) = self.send(frame, None) {
+            self.frames.put(frame.into_buffer());
+        }
+    }
+
+    fn transmit_borrowed(&mut self, frame: Frame, owner: u8) -> core::result::Result<(), Frame> {
+        self.send(frame, Some(owner))
+    }
+
+    fn return_borrowed(&mut self, returned: &mut Vec<(u8, Frame)>) {
+        self.reclaim_sent();
+        returned.append(&mut self.frames.borrowed);
+    }
+
+    fn receive_buffers(&self) -> usize {
+        self.session.as_ref().map_or(0, |it| it.buffers_wanted)
+    }
+
+    fn set_lent(&mut self, frames: usize) {
+        if let Some(session) = &mut self.session {
+            session.lent = frames;
+        }
+    }
+
+    fn set_polled(&mut self, is_polled: bool) {
+        if let Some(session) = &mut self.session {
+            session.is_polled = is_polled;
+        }
+    }
+
+    fn flush(&mut self) {
+        if let Some(session) = self
+            .session
+            .as_mut()
+            .filter(|it| it.frames_published != it.send_at)
+        {
+            session.frames_published = session.send_at;
+            session.rings.publish_frames(&session.host, session.send_at);
+        }
+    }
+
+    fn counters(&self) -> PortCounters {
+        self.counters
+    }
+}

@@ -1,0 +1,342 @@
+//! The requests of a disk, between its queue and its controller's driver.
+//!
+//! Requests are validated here and cut into commands that the device takes, one after the other.
+//! Invariant: a request and its buffers stay in their slot until the driver has completed its
+//! last command, or the device cannot access memory any more.
+
+use super::{PAGE_BYTES, Result, invalid};
+use crate::virtio::protocol_error::ProtocolError;
+use alloc::collections::VecDeque;
+use alloc::rc::Rc;
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::cell::{Cell, RefCell};
+use rayos_base::disk::DiskOperation::{self, Discard, Flush, Read, Write, WriteZeroes};
+use rayos_base::disk::{Disk, DiskDone, DiskError, DiskFacts, DiskRequest, DiskView, SECTOR_BYTES};
+use rayos_base::limits::{BLOCK_REQUEST_BYTES_MAX, IO_PIECES_MAX};
+use rayos_base::time::{Duration, Instant};
+use rayos_platform::memory::SharedMemory;
+
+/// A command without an answer for this long is considered lost.
+pub const ANSWER_MILLIS: u64 = 60_000;
+/// Blocks that one command discards or zeroes: ATA and NVMe count them in 16 bits.
+const RANGE_BLOCKS_MAX: u64 = 0x8000;
+const SECTOR: u64 = SECTOR_BYTES as u64;
+
+#[derive(Clone, PartialEq, Eq, Default)]
+pub struct Geometry {
+    pub serial: String,
+    pub blocks: u64,
+    pub block_bytes: u64,
+    pub is_read_only: bool,
+    pub is_removable: bool,
+    pub has_write_cache: bool,
+    pub can_discard: bool,
+    /// Otherwise zeroes are written like other data.
+    pub can_write_zeroes: bool,
+    pub slots: usize,
+    /// Whole pages.
+    pub command_bytes_max: usize,
+    /// Must all pieces of a command but the last end with a page?
+    pub needs_whole_pages: bool,
+}
+
+#[derive(Clone, Copy)]
+pub struct Command {
+    pub slot: usize,
+    pub operation: DiskOperation,
+    pub block: u64,
+    pub blocks: u32,
+}
+
+/// The memory of a command: addresses for the device, and bytes. Each piece begins with a page.
+pub type Pieces = Vec<(u64, u32)>;
+
+pub struct Requests {
+    pub geometry: Geometry,
+    /// Empty until the device table has named the disk.
+    pub name: Cell<&'static str>,
+    driver_due: Rc<Cell<Instant>>,
+    zeroes: SharedMemory,
+    state: RefCell<Slots>,
+}
+
+#[derive(Default)]
+struct Slots {
+    slots: Vec<Option<Slot>>,
+    waiting: VecDeque<usize>,
+    done: VecDeque<DiskDone>,
+    view: DiskView,
+    restarts: u32,
+    is_removed: bool,
+    next_check: Instant,
+}
+
+struct Slot {
+    request: DiskRequest,
+    done_bytes: u64,
+    /// Bytes of the command that the device has, and since when.
+    sent: Option<(u64, Instant)>,
+}
+
+impl Slots {
+    fn finish(&mut self, slot: usize, result: core::result::Result<(), DiskError>) {
+        if let Some(Slot { request, .. }) = self.slots[slot].take() {
+            let done = DiskDone { request, result };
+            self.view.in_flight -= 1;
+            self.view.count(&done);
+            self.done.push_back(done);
+        }
+    }
+}
+
+impl Requests {
+    pub(super) fn new(geometry: Geometry, driver_due: Rc<Cell<Instant>>) -> Result<Self> {
+        if !matches!(geometry.block_bytes, 512 | 1024 | 2048 | 4096) {
+            return invalid("block size", geometry.block_bytes);
+        }
+        if !(1..=i64::MAX as u64 / geometry.block_bytes).contains(&geometry.blocks) {
+            return invalid("capacity in blocks", geometry.blocks);
+        }
+        Ok(Self {
+            name: Cell::new(""),
+            driver_due,
+            zeroes: SharedMemory::allocate(PAGE_BYTES)?,
+            state: RefCell::new(Slots {
+                slots: (0..geometry.slots).map(|_| None).collect(),
+                ..Slots::default()
+            }),
+            geometry,
+        })
+    }
+
+    /// The operation of the request that is next.
+    pub fn peek(&self) -> Option<DiskOperation> {
+        let state = self.state.borrow();
+        let slot = state.slots[*state.waiting.front()?].as_ref()?;
+        Some(slot.request.operation)
+    }
+
+    /// The next command for the device.
+    pub fn take(&self, now: Instant, pieces: &mut Pieces) -> Option<Command> {
+        let mut state = self.state.borrow_mut();
+        let index = state.waiting.pop_front()?;
+        let slot = state.slots[index].as_mut()?;
+        let (request, geometry) = (&slot.request, &self.geometry);
+        let left = request.sectors * SECTOR - slot.done_bytes;
+        let most = left.min(geometry.command_bytes_max as u64);
+        pieces.clear();
+        let (operation, bytes) = match request.operation {
+            Read | Write => (request.operation, self.gather(slot, most, pieces)),
+            WriteZeroes if !geometry.can_write_zeroes => {
+                let bytes = (most as usize).min(IO_PIECES_MAX * PAGE_BYTES);
+                let sizes = (1..=bytes).rev().step_by(PAGE_BYTES);
+                let address = self.zeroes.device_address();
+                pieces.extend(sizes.map(|left| (address, left.min(PAGE_BYTES) as u32)));
+                (Write, bytes as u64)
+            }
+            other => (other, left.min(RANGE_BLOCKS_MAX * geometry.block_bytes)),
+        };
+        slot.sent = Some((bytes, now));
+        Some(Command {
+            slot: index,
+            operation,
+            block: (request.sector * SECTOR + slot.done_bytes) / geometry.block_bytes,
+            blocks: (bytes / geometry.block_bytes) as u32,
+        })
+    }
+
+    fn gather(&self, slot: &Slot, mut room: u64, pieces: &mut Pieces) -> u64 {
+        let (mut skipped, mut gathered) = (slot.done_bytes, 0);
+        let total = slot.request.sectors as usize * SECTOR_BYTES;
+        slot.request.data.visit(total, &mut |buffer, bytes| {
+            let start = skipped.min(bytes as u64);
+            skipped -= start;
+            let left = bytes as u64 - start;
+            // A buffer is cut only between pages.
+            let taken = if left <= room {
+                left
+            } else {
+                room - room % PAGE_BYTES as u64
+            };
+            if taken > 0 {
+                pieces.push((buffer.device_address() + start, taken as u32));
+            }
+            let is_ragged = !taken.is_multiple_of(PAGE_BYTES as u64);
+            let is_last = taken < left || is_ragged && self.geometry.needs_whole_pages;
+            room = if is_last { 0 } else { room - taken };
+            gathered += taken;
+        });
+        gathered
+    }
+
+    /// The device has answered the command in this slot.
+    pub fn complete(&self, index: usize, is_ok: bool) -> Result {
+        let mut state = self.state.borrow_mut();
+        let slot = state.slots.get_mut(index).and_then(Option::as_mut);
+        let Some(((bytes, _), slot)) = slot.and_then(|it| Some((it.sent.take()?, it))) else {
+            return invalid("completed command", index as u64);
+        };
+        let sector = slot.request.sector + slot.done_bytes / SECTOR;
+        slot.done_bytes += bytes;
+        match is_ok {
+            true if slot.done_bytes < slot.request.sectors * SECTOR => {
+                state.waiting.push_back(index)
+            }
+            true => state.finish(index, Ok(())),
+            false => state.finish(index, Err(DiskError::Device { sector })),
+        }
+        Ok(())
+    }
+
+    /// The device has dropped the command in this slot.
+    pub fn repeat(&self, index: usize) {
+        let mut state = self.state.borrow_mut();
+        if state.slots[index]
+            .as_mut()
+            .and_then(|it| it.sent.take())
+            .is_some()
+        {
+            state.waiting.push_front(index);
+        }
+    }
+
+    /// Fails if the device has had a command for too long.
+    pub fn check_age(&self, now: Instant) -> Result {
+        let mut state = self.state.borrow_mut();
+        if now < state.next_check {
+            return Ok(());
+        }
+        state.next_check = now + Duration::from_secs(1);
+        let mut sent = state.slots.iter().flatten().filter_map(|slot| slot.sent);
+        match sent.any(|(_, since)| now.since(since).as_millis() >= ANSWER_MILLIS) {
+            true => Err(ProtocolError::Timeout {
+                name: "disk command",
+            }
+            .into()),
+            false => Ok(()),
+        }
+    }
+
+    /// The device was reset and may have lost its cache. New requests wait until it is back.
+    pub(super) fn restart(&self) {
+        let mut state = self.state.borrow_mut();
+        state.restarts = state.restarts.wrapping_add(1);
+        state.waiting.clear();
+        (0..state.slots.len()).for_each(|slot| state.finish(slot, Err(DiskError::Gone)));
+    }
+
+    pub(super) fn remove(&self) {
+        self.restart();
+        self.state.borrow_mut().is_removed = true;
+    }
+
+    pub fn is_removed(&self) -> bool {
+        self.state.borrow().is_removed
+    }
+
+    pub fn has_completions(&self) -> bool {
+        !self.state.borrow().done.is_empty()
+    }
+
+    fn sectors(&self) -> u64 {
+        self.geometry.blocks * (self.geometry.block_bytes / SECTOR)
+    }
+
+    fn refusal(&self, request: &DiskRequest) -> Option<DiskError> {
+        let DiskRequest {
+            operation,
+            sector,
+            sectors,
+            ..
+        } = *request;
+        let geometry = &self.geometry;
+        let is_valid = || {
+            let is_whole = (sector | sectors).is_multiple_of(geometry.block_bytes / SECTOR);
+            is_whole && sectors > 0 && sector.saturating_add(sectors) <= self.sectors()
+        };
+        let has_memory = || {
+            let (total, mut whole) = (sectors as usize * SECTOR_BYTES, 0);
+            let mut is_sound = true;
+            request.data.visit(total, &mut |buffer, bytes| {
+                is_sound &= bytes <= buffer.capacity()
+                    && (bytes as u64).is_multiple_of(geometry.block_bytes)
+                    && buffer.device_address().is_multiple_of(PAGE_BYTES as u64);
+                whole += bytes;
+            });
+            is_sound && whole == total
+        };
+        match operation {
+            _ if self.is_removed() => Some(DiskError::Gone),
+            Flush if sector | sectors == 0 => None,
+            _ if operation.is_change() && geometry.is_read_only => Some(DiskError::ReadOnly),
+            Discard if !geometry.can_discard => Some(DiskError::Unsupported),
+            Read | Write if is_valid() && has_memory() => None,
+            Discard | WriteZeroes if is_valid() => None,
+            _ => Some(DiskError::OutOfRange { sector }),
+        }
+    }
+}
+
+/// The kernel's handle to the requests that it shares with a driver.
+pub struct SharedDisk(pub Rc<Requests>);
+
+impl Disk for SharedDisk {
+    fn facts(&self) -> DiskFacts {
+        let (state, geometry) = (self.0.state.borrow(), &self.0.geometry);
+        DiskFacts {
+            name: self.0.name.get(),
+            sectors: self.0.sectors(),
+            is_read_only: geometry.is_read_only,
+            has_write_cache: geometry.has_write_cache,
+            can_discard: geometry.can_discard,
+            can_write_zeroes: true,
+            requests_max: if state.is_removed { 0 } else { geometry.slots },
+            pieces_max: IO_PIECES_MAX,
+            transfer_bytes_max: BLOCK_REQUEST_BYTES_MAX,
+            starts: state.restarts.wrapping_add(1),
+        }
+    }
+
+    fn submit(
+        &mut self,
+        mut request: DiskRequest,
+    ) -> core::result::Result<(), (DiskError, DiskRequest)> {
+        let is_flush = request.operation == Flush;
+        if is_flush {
+            request.sector = 0;
+        }
+        let refusal = self.0.refusal(&request);
+        let state = &mut *self.0.state.borrow_mut();
+        let has_room = state.view.in_flight + state.done.len() < state.slots.len();
+        let free = state.slots.iter().position(Option::is_none);
+        let Some(index) = free.filter(|_| has_room && refusal.is_none()) else {
+            state.view.refused += 1;
+            return Err((refusal.unwrap_or(DiskError::Busy), request));
+        };
+        state.slots[index] = Some(Slot {
+            request,
+            done_bytes: 0,
+            sent: None,
+        });
+        state.view.in_flight += 1;
+        state.view.in_flight_high_water = state.view.in_flight_high_water.max(state.view.in_flight);
+        match is_flush && !self.0.geometry.has_write_cache {
+            true => state.finish(index, Ok(())),
+            false => state.waiting.push_back(index),
+        }
+        self.0.driver_due.set(Instant::ZERO);
+        Ok(())
+    }
+
+    /// The driver runs at the end of the tick.
+    fn kick(&mut self) {}
+
+    fn completed(&mut self) -> Option<DiskDone> {
+        self.0.state.borrow_mut().done.pop_front()
+    }
+
+    fn view(&self) -> DiskView {
+        self.0.state.borrow().view
+    }
+}

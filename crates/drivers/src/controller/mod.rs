@@ -1,0 +1,241 @@
+//! What the drivers of real hardware share: waiting, memory, disks, cards.
+//!
+//! Hardware takes milliseconds or seconds for each of many steps, so such a driver is an `async`
+//! function. The device table polls it after an interrupt, at its deadline, and when a disk has
+//! new requests. If it returns an error, the table resets the device and calls it again.
+//!
+//! Invariant: the `Host` keeps all memory that the device knows, so a driver may return at any
+//! point. It is freed after the device has lost its access to memory.
+
+pub mod card;
+pub mod disk;
+pub mod unit;
+
+use crate::pci::config::SharedRegisters;
+use crate::pci::function::Function;
+use crate::virtio::pci::PciTransport;
+use crate::virtio::protocol_error::ProtocolError;
+use alloc::boxed::Box;
+use alloc::rc::Rc;
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::cell::{Cell, RefCell};
+use core::future::poll_fn;
+use core::pin::{Pin, pin};
+use core::task::Poll;
+use rayos_base::fixed::Queue;
+use rayos_base::input::InputEvent;
+use rayos_base::limits::USB_KEY_EVENTS_MAX;
+use rayos_base::log::Level;
+use rayos_base::time::{Duration, Instant};
+use rayos_platform::memory::SharedMemory;
+use unit::Unit;
+
+pub use crate::virtio::transport::StartError as Error;
+
+pub type Result<T = ()> = core::result::Result<T, Error>;
+pub type Task<'a> = Pin<Box<dyn Future<Output = Result> + 'a>>;
+
+pub const PAGE_BYTES: usize = 4096;
+
+/// A type of controller with a driver.
+pub struct ControllerKind {
+    pub name: &'static str,
+    pub drives: fn(&Function) -> bool,
+    /// The BARs with its registers; none for a virtio device, whose capabilities name them.
+    pub bars: &'static [u8],
+    /// Does the device send all its interrupts to the first entry of its MSI-X table?
+    pub uses_message_table: bool,
+    /// Resets and drives the device. It returns `Ok` only when the power may go.
+    pub run: fn(&Host) -> Task<'_>,
+    /// Tells the device to stop everything, without waiting.
+    pub halt: fn(&Host),
+}
+
+/// What a driver has around it. It outlives resets of the device.
+#[derive(Default)]
+pub struct Host {
+    /// In the order of `ControllerKind::bars`.
+    pub bars: Vec<SharedRegisters>,
+    pub virtio: Option<PciTransport>,
+    /// The driver's clock: the time since boot minus `paused`.
+    pub now: Cell<Instant>,
+    /// The total length of the machine's pauses.
+    pub paused: Cell<Duration>,
+    /// When the driver is polled again without an interrupt.
+    pub due: Rc<Cell<Instant>>,
+    /// May the device have raised an interrupt since the last poll?
+    pub is_interrupted: Cell<bool>,
+    pub is_powering_off: Cell<bool>,
+    pub wants_memory_access: Cell<bool>,
+    /// Does the driver know where to look for attached devices?
+    pub is_started: Cell<bool>,
+    /// Has a disk or a card come or gone?
+    pub has_news: Cell<bool>,
+    pub memory: RefCell<Vec<SharedMemory>>,
+    /// Ordered by their paths.
+    pub units: RefCell<Vec<Rc<Unit>>>,
+    /// Protocol errors of attached devices, which do not reset the controller.
+    pub unit_errors: Cell<u64>,
+    pub last_unit_error: Cell<Option<ProtocolError>>,
+    /// A network card that waits for its name.
+    pub card: Cell<Option<card::Offer>>,
+    pub is_link_up: Cell<bool>,
+    pub wear_percent: Cell<Option<u8>>,
+    pub keys: RefCell<Queue<InputEvent, USB_KEY_EVENTS_MAX>>,
+    /// Lines for the log, which the table takes after each poll.
+    pub notes: RefCell<Vec<(Level, String)>>,
+}
+
+/// The error for a field with an invalid value.
+pub fn invalid<T>(name: &'static str, value: impl Into<u64>) -> Result<T> {
+    let value = value.into();
+    Err(ProtocolError::Field { name, value }.into())
+}
+
+impl Host {
+    pub fn read(&self, offset: usize) -> u32 {
+        self.bars[0].read_u32(offset)
+    }
+
+    /// The device sees everything that was written to memory before.
+    pub fn write(&self, offset: usize, value: u32) {
+        core::sync::atomic::fence(core::sync::atomic::Ordering::Release);
+        self.bars[0].write_u32(offset, value);
+    }
+
+    pub fn write_address(&self, offset: usize, address: u64) {
+        self.write(offset, address as u32);
+        self.write(offset + 4, (address >> 32) as u32);
+    }
+
+    pub fn allocate(&self, bytes: usize) -> Result<SharedMemory> {
+        let memory = SharedMemory::allocate(bytes)?;
+        self.memory.borrow_mut().push(memory.clone());
+        Ok(memory)
+    }
+
+    /// Frees memory that the device has given back.
+    pub fn free(&self, memory: &SharedMemory) {
+        let mut all = self.memory.borrow_mut();
+        all.retain(|it| it.device_address() != memory.device_address());
+    }
+
+    /// Enables bus mastering. Before its reset a device may remember addresses of freed memory.
+    pub async fn allow_memory_access(&self) {
+        self.wants_memory_access.set(true);
+        self.wake();
+        self.turn().await;
+    }
+
+    pub fn wake(&self) {
+        self.due.set(Instant::ZERO);
+    }
+
+    pub fn wake_at(&self, at: Instant) {
+        self.due.set(self.due.get().min(at));
+    }
+
+    /// Waits for the next poll, which comes within a second.
+    pub async fn turn(&self) {
+        let mut has_waited = false;
+        until(|| core::mem::replace(&mut has_waited, true)).await;
+    }
+
+    pub async fn pause(&self, millis: u64) {
+        // `now` is the time at which this poll began, and the pause must not be shorter.
+        self.wake();
+        self.turn().await;
+        let end = self.now.get() + Duration::from_millis(millis);
+        while self.now.get() < end {
+            self.wake_at(end);
+            self.turn().await;
+        }
+    }
+
+    /// Waits for something that raises no interrupt, and looks less often the longer it takes.
+    pub async fn wait_for(
+        &self,
+        name: &'static str,
+        limit_millis: u64,
+        mut is_done: impl FnMut() -> bool,
+    ) -> Result {
+        let start = self.now.get();
+        while !is_done() {
+            let waited = self.now.get().since(start).as_millis();
+            if waited >= limit_millis {
+                return Err(ProtocolError::Timeout { name }.into());
+            }
+            self.wake_at(self.now.get() + Duration::from_millis(1 + waited / 8));
+            self.turn().await;
+        }
+        Ok(())
+    }
+
+    /// Waits until these bits of a register are zero.
+    pub async fn wait_for_zero(
+        &self,
+        name: &'static str,
+        limit_millis: u64,
+        (offset, bits): (usize, u32),
+    ) -> Result {
+        let is_zero = || self.read(offset) & bits == 0;
+        self.wait_for(name, limit_millis, is_zero).await
+    }
+
+    /// Runs `work` while nobody else holds the lock.
+    pub async fn locked<T>(&self, lock: &Cell<bool>, work: impl AsyncFnOnce() -> T) -> T {
+        until(|| !lock.replace(true)).await;
+        let result = work().await;
+        lock.set(false);
+        self.wake();
+        result
+    }
+}
+
+/// Waits for a condition, which is checked at each poll.
+pub async fn until(mut is_true: impl FnMut() -> bool) {
+    poll_fn(|_| match is_true() {
+        true => Poll::Ready(()),
+        false => Poll::Pending,
+    })
+    .await;
+}
+
+/// Runs tasks side by side until all have ended or one has failed.
+pub async fn all(mut tasks: Vec<Task<'_>>) -> Result {
+    poll_fn(|context| {
+        let mut index = 0;
+        while let Some(task) = tasks.get_mut(index) {
+            match task.as_mut().poll(context)? {
+                Poll::Ready(()) => drop(tasks.remove(index)),
+                Poll::Pending => index += 1,
+            }
+        }
+        match tasks.is_empty() {
+            true => Poll::Ready(Ok(())),
+            false => Poll::Pending,
+        }
+    })
+    .await
+}
+
+/// Runs `work`, and before each of its polls collects the device's events for it.
+pub async fn with_events(
+    mut collect: impl FnMut() -> Result,
+    work: impl Future<Output = Result>,
+) -> Result {
+    let mut work = pin!(work);
+    poll_fn(|context| {
+        collect()?;
+        work.as_mut().poll(context)
+    })
+    .await
+}
+
+/// A name from a device, without padding and without what a terminal would interpret.
+pub fn printable(bytes: impl Iterator<Item = u8>) -> String {
+    let letter = |byte: u8| if byte.is_ascii_graphic() { byte } else { b' ' };
+    let text: String = bytes.map(letter).map(char::from).collect();
+    text.split_whitespace().collect::<Vec<_>>().join(" ")
+}

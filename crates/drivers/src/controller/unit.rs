@@ -1,0 +1,192 @@
+//! Devices behind a controller: namespaces, SATA and SCSI disks, USB devices.
+//!
+//! A unit fails alone: its protocol errors restart it and leave its neighbours running.
+
+use super::disk::{Geometry, Requests};
+use super::{Error, Host, Result};
+use crate::devices::view::UnitView;
+use alloc::format;
+use alloc::rc::Rc;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+use core::cell::{Cell, RefCell};
+use core::fmt;
+use rayos_base::limits::DEVICE_ERRORS_MAX;
+use rayos_base::log::Level;
+
+#[derive(Clone, Copy, PartialEq, Eq, Default)]
+enum UnitState {
+    /// The controller was reset and has not found it again yet.
+    #[default]
+    Unconfirmed,
+    Starting,
+    Driven,
+    Idle,
+    Failed,
+}
+
+#[derive(Default)]
+pub struct Unit {
+    /// The ports that lead to it.
+    pub path: Vec<u32>,
+    state: Cell<UnitState>,
+    pub shown: RefCell<UnitView>,
+    pub disk: RefCell<Option<Rc<Requests>>>,
+}
+
+impl Unit {
+    pub fn describe(&self, what: &'static str, model: String) {
+        let mut shown = self.shown.borrow_mut();
+        (shown.what, shown.model) = (what, model);
+    }
+
+    pub fn become_driven(&self) {
+        self.state.set(UnitState::Driven);
+    }
+
+    pub fn become_idle(&self, reason: String) {
+        self.state.set(UnitState::Idle);
+        self.shown.borrow_mut().reason = reason;
+    }
+
+    pub fn view(&self) -> UnitView {
+        UnitView {
+            label: self.disk.borrow().as_ref().map_or("", |it| it.name.get()),
+            state: match self.state.get() {
+                UnitState::Unconfirmed | UnitState::Starting => "starting",
+                UnitState::Driven => "driven",
+                UnitState::Idle => "idle",
+                UnitState::Failed => "failed",
+            },
+            ..self.shown.borrow().clone()
+        }
+    }
+
+    fn suspend(&self, state: UnitState) {
+        self.state.set(state);
+        if let Some(disk) = &*self.disk.borrow() {
+            disk.restart();
+        }
+    }
+}
+
+impl Host {
+    /// Begins to start what is at this path.
+    pub fn unit(&self, path: &[u32]) -> Rc<Unit> {
+        let mut units = self.units.borrow_mut();
+        let found = units.binary_search_by(|unit| unit.path[..].cmp(path));
+        let index = found.unwrap_or_else(|index| {
+            let unit = Unit {
+                path: path.into(),
+                ..Unit::default()
+            };
+            let ports: Vec<_> = path.iter().map(u32::to_string).collect();
+            unit.shown.borrow_mut().port = ports.join(".");
+            unit.describe("device", String::new());
+            units.insert(index, Rc::new(unit));
+            index
+        });
+        units[index].state.set(UnitState::Starting);
+        units[index].clone()
+    }
+
+    /// The unit is a disk. If it is the one from before a reset, it keeps its name and requests.
+    pub fn offer_disk(&self, unit: &Unit, geometry: Geometry) -> Result<Rc<Requests>> {
+        let known = unit.disk.borrow().clone();
+        let disk = match known.filter(|disk| disk.geometry == geometry) {
+            Some(disk) => disk,
+            None => {
+                let disk = Rc::new(Requests::new(geometry, self.due.clone())?);
+                self.remove_disk(unit);
+                unit.disk.replace(Some(disk.clone()));
+                disk
+            }
+        };
+        unit.become_driven();
+        Ok(disk)
+    }
+
+    /// The device must have none of the disk's requests.
+    pub fn remove_disk(&self, unit: &Unit) {
+        self.has_news.set(true);
+        if let Some(disk) = unit.disk.take() {
+            disk.remove();
+        }
+    }
+
+    /// A unit has stopped and cannot access memory any more; says whether to start it again.
+    pub fn on_unit_error(&self, unit: &Unit, error: Error) -> bool {
+        if error == Error::Gone {
+            self.forget(unit);
+            return false;
+        }
+        unit.shown.borrow_mut().reason = error.to_string();
+        if let Error::Protocol(error) = error {
+            self.unit_errors.update(|count| count + 1);
+            self.last_unit_error.set(Some(error));
+            unit.shown.borrow_mut().errors += 1;
+            if unit.shown.borrow().errors <= DEVICE_ERRORS_MAX as u64 {
+                self.note(
+                    unit,
+                    format_args!("was reset after a protocol error: {error}"),
+                );
+                unit.suspend(UnitState::Starting);
+                return true;
+            }
+        }
+        self.note(unit, format_args!("was disabled: {error}"));
+        unit.state.set(UnitState::Failed);
+        self.remove_disk(unit);
+        false
+    }
+
+    /// There is nothing at the unit's port.
+    pub fn forget(&self, unit: &Unit) {
+        if unit.state.replace(UnitState::Idle) == UnitState::Driven {
+            self.note(unit, format_args!("was unplugged"));
+        }
+        self.remove_disk(unit);
+        self.units.borrow_mut().retain(|it| it.path != unit.path);
+    }
+
+    fn note(&self, unit: &Unit, text: fmt::Arguments<'_>) {
+        let view = unit.view();
+        let name = if view.label.is_empty() {
+            view.what
+        } else {
+            view.label
+        };
+        let line = format!("port {}: {name} {text}", view.port);
+        self.notes.borrow_mut().push((Level::Warn, line));
+    }
+
+    /// Has the driver tried everything that is attached?
+    pub fn is_settled(&self) -> bool {
+        let is_starting = |unit: &Rc<Unit>| unit.state.get() == UnitState::Starting;
+        self.is_started.get() && !self.units.borrow().iter().any(is_starting)
+    }
+
+    /// Takes everything back from a controller that cannot access memory any more.
+    pub fn reclaim(&self) {
+        for unit in self.units.borrow().iter() {
+            unit.suspend(UnitState::Unconfirmed);
+            unit.shown.borrow_mut().errors = 0;
+        }
+        self.memory.take();
+        self.card.take();
+        self.is_started.set(false);
+        self.is_link_up.set(false);
+        self.wake();
+    }
+
+    /// Removes the units that have not come back after a reset.
+    pub fn forget_unconfirmed(&self) {
+        self.units.borrow_mut().retain(|unit| {
+            let is_there = unit.state.get() != UnitState::Unconfirmed;
+            if !is_there {
+                self.remove_disk(unit);
+            }
+            is_there
+        });
+    }
+}

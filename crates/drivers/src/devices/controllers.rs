@@ -1,0 +1,405 @@
+//! The life cycle of controllers, and the names of their disks and cards.
+
+use super::entry::{State, connect_line};
+use super::platform::{Signal, Signals};
+use super::view::{DeviceView, UnitView};
+use super::{Devices, POLL_INTERVAL};
+use crate::controller::card::Card;
+use crate::controller::disk::SharedDisk;
+use crate::controller::{ControllerKind, Error, Host, Result, Task};
+use crate::pci::capabilities::Capabilities;
+use crate::pci::enumerate::BusRange;
+use crate::pci::function::{COMMAND_MASTER, COMMAND_MEMORY, COMMAND_NO_LINE, Header};
+use crate::pci::messages::{Message, MessageTable, set_single};
+use crate::virtio::pci::{PciTransport, QUEUES_MESSAGE};
+use crate::virtio::{block, network};
+use alloc::boxed::Box;
+use alloc::rc::Rc;
+use alloc::string::ToString;
+use alloc::vec::Vec;
+use core::task::{Context, Poll, Waker};
+use rayos_base::network_port::NetworkPort;
+use rayos_base::time::{Duration, Instant};
+
+/// The part of a BAR that is mapped.
+const REGISTER_BYTES_MAX: u64 = 1 << 20;
+/// How long the power waits for disks to write their caches.
+const POWER_PATIENCE: Duration = Duration::from_secs(10);
+
+pub struct Controller {
+    entry: usize,
+    kind: &'static ControllerKind,
+    pub host: Rc<Host>,
+    /// `None` once the power may go.
+    task: Option<Task<'static>>,
+    interrupt: Interrupt,
+    /// The index of its network port.
+    port: Option<usize>,
+}
+
+enum Interrupt {
+    Message(&'static str, Message),
+    Line(u8),
+    Polled,
+}
+
+fn task(kind: &'static ControllerKind, host: Rc<Host>) -> Option<Task<'static>> {
+    Some(Box::pin(async move { (kind.run)(&host).await }))
+}
+
+impl Controller {
+    pub fn next_deadline(&self, now: Instant) -> Instant {
+        let due = self.host.due.get() + self.host.paused.get();
+        match self.interrupt {
+            Interrupt::Polled => due.clamp(now, now + POLL_INTERVAL),
+            _ => due.max(now),
+        }
+    }
+}
+
+impl Devices {
+    pub(super) fn controller_of(&self, entry: usize) -> Option<usize> {
+        self.controllers.iter().position(|it| it.entry == entry)
+    }
+
+    pub(super) fn start_controller(
+        &mut self,
+        entry: usize,
+        kind: &'static ControllerKind,
+        now: Instant,
+    ) -> Result {
+        self.assign_addresses(entry)?;
+        let (config, platform) = (self.setup.config.as_ref(), self.setup.platform.as_mut());
+        let (function, bars) = (&self.entries[entry].function, &self.entries[entry].bars);
+        // Firmware opens only the bridges to devices that it uses itself.
+        for bridge in self
+            .entries
+            .iter()
+            .filter(|it| it.function.header == Header::Bridge)
+        {
+            let buses = BusRange::read(config, &bridge.function);
+            if buses.is_some_and(|it| it.contains(function.address.bus())) {
+                bridge
+                    .function
+                    .command(config, COMMAND_MEMORY | COMMAND_MASTER, 0);
+            }
+        }
+        function.command(config, COMMAND_MEMORY | COMMAND_NO_LINE, 0);
+        let capabilities = Capabilities::read(config, function);
+        let map = &mut |physical, bytes| platform.map(physical, bytes);
+        let mut host = Host::default();
+        for index in kind.bars {
+            let bar = bars.iter().find(|bar| bar.index == *index);
+            let bar = bar.ok_or(Error::Lacks("registers in memory"))?;
+            host.bars
+                .push(map(bar.start, bar.bytes.min(REGISTER_BYTES_MAX) as usize)?);
+        }
+        if kind.bars.is_empty() {
+            host.virtio = Some(PciTransport::find(function, &capabilities, bars, map)?);
+        }
+        let table = MessageTable::find(function, &capabilities, bars, map);
+        let message = platform.allocate_message(kind.name, Signal::Queues(entry));
+        let interrupt = match (message, table.filter(|_| kind.uses_message_table)) {
+            (Some(message), Some(table)) => {
+                table.switch(config, true);
+                table.set(0, &message);
+                if let Some(transport) = &mut host.virtio {
+                    transport.set_messages(table.set(QUEUES_MESSAGE, &message));
+                }
+                Interrupt::Message("msi-x", message)
+            }
+            (Some(message), None) if set_single(config, function, &capabilities, &message) => {
+                Interrupt::Message("message", message)
+            }
+            _ => {
+                message
+                    .into_iter()
+                    .for_each(|it| platform.release_message(it));
+                // Only the drivers of older devices acknowledge a line.
+                let line =
+                    (!kind.uses_message_table).then(|| connect_line(function, config, platform));
+                line.flatten().map_or(Interrupt::Polled, Interrupt::Line)
+            }
+        };
+        let host = Rc::new(host);
+        let task = task(kind, host.clone());
+        self.controllers.push(Controller {
+            entry,
+            kind,
+            host,
+            task,
+            interrupt,
+            port: None,
+        });
+        self.entries[entry].become_state(State::Driven, now, format_args!(""));
+        Ok(())
+    }
+
+    /// Stops the driver and takes all memory back; the driver begins anew with the next poll.
+    pub(super) fn reset_controller(&mut self, index: usize, is_there: bool) {
+        let (controller, config) = (&mut self.controllers[index], self.setup.config.as_ref());
+        if is_there {
+            let function = self.entries[controller.entry].function;
+            (controller.kind.halt)(&controller.host);
+            function.command(config, 0, COMMAND_MASTER);
+            // The answer to a read arrives behind everything that the device has written.
+            function.is_there(config);
+        }
+        controller.task = task(controller.kind, controller.host.clone());
+        controller.host.reclaim();
+        if let Some(card) = controller.port.and_then(|port| self.cards[port].as_mut()) {
+            card.detach();
+        }
+    }
+
+    pub(super) fn end_controller(&mut self, index: usize, is_there: bool) {
+        self.reset_controller(index, is_there);
+        let Controller {
+            host, interrupt, ..
+        } = self.controllers.remove(index);
+        host.forget_unconfirmed();
+        self.has_news = true;
+        if let Interrupt::Message(_, message) = interrupt {
+            self.setup.platform.release_message(message);
+        }
+    }
+
+    pub(super) fn poll_controllers(&mut self, now: Instant, signals: &Signals, is_look: bool) {
+        // Backwards, because one that fails is removed.
+        for index in (0..self.controllers.len()).rev() {
+            let Controller {
+                entry,
+                port,
+                ref host,
+                ref interrupt,
+                ..
+            } = self.controllers[index];
+            let is_interrupted = match interrupt {
+                Interrupt::Message(..) => signals.queues & 1 << entry != 0,
+                Interrupt::Line(line) => signals.lines & 1 << line != 0,
+                Interrupt::Polled => true,
+            };
+            if is_interrupted
+                && !is_look
+                && port.is_some()
+                && matches!(interrupt, Interrupt::Message(..))
+            {
+                // Frames are answered first; the card's slow registers can wait until the tick ends.
+                host.wake();
+                continue;
+            }
+            let result = match is_look && !self.is_there(entry) {
+                true => Err(Error::Gone),
+                false => self.run(index, now, is_interrupted || is_look),
+            };
+            result.unwrap_or_else(|error| self.on_controller_error(entry, error, now));
+        }
+    }
+
+    /// Passes new requests on; true if there is something for the next tick already.
+    pub(super) fn rest_controllers(&mut self, now: Instant) -> bool {
+        let mut has_more = false;
+        for index in (0..self.controllers.len()).rev() {
+            let Controller { entry, port, .. } = self.controllers[index];
+            let was_up = self.controllers[index].host.is_link_up.get();
+            let result = self.run(index, now, false).and_then(|()| {
+                let card = port.and_then(|port| self.cards[port].as_mut());
+                card.map_or(Ok(false), |card| card.rest(now))
+            });
+            let host = &self.controllers[index].host;
+            has_more |= result != Ok(false)
+                || host.is_link_up.get() != was_up
+                || !host.keys.borrow().is_empty();
+            if let Err(error) = result {
+                self.on_controller_error(entry, error, now);
+            }
+        }
+        has_more
+            || self
+                .disks
+                .iter()
+                .flatten()
+                .any(|disk| disk.0.has_completions())
+    }
+
+    /// Polls a driver, if there is a reason to.
+    fn run(&mut self, index: usize, now: Instant, is_interrupted: bool) -> Result {
+        let controller = &mut self.controllers[index];
+        let driver_now = now - controller.host.paused.get();
+        if !is_interrupted && driver_now < controller.host.due.get() {
+            return Ok(());
+        }
+        let (host, entry) = (controller.host.clone(), controller.entry);
+        host.now.set(driver_now);
+        host.due.set(Instant::FAR_FUTURE);
+        host.is_interrupted.set(is_interrupted);
+        let mut result = Ok(());
+        if let Some(task) = &mut controller.task
+            && let Poll::Ready(ended) = task.as_mut().poll(&mut Context::from_waker(Waker::noop()))
+        {
+            (controller.task, result) = (None, ended);
+        }
+        if host.wants_memory_access.take() {
+            self.entries[entry]
+                .function
+                .command(self.setup.config.as_ref(), COMMAND_MASTER, 0);
+        }
+        if host.is_settled() {
+            host.forget_unconfirmed();
+        }
+        for (level, note) in host.notes.take() {
+            self.say(entry, level, now, format_args!("{note}"));
+        }
+        self.has_news |= host.has_news.take();
+        result
+    }
+
+    fn is_there(&self, entry: usize) -> bool {
+        self.entries[entry]
+            .function
+            .is_there(self.setup.config.as_ref())
+    }
+
+    fn on_controller_error(&mut self, entry: usize, error: Error, now: Instant) {
+        match error {
+            _ if !self.is_there(entry) => {
+                self.lose(entry, "was removed without warning", false, now)
+            }
+            Error::Protocol(error) => self.on_protocol_error(entry, error, now),
+            error => self.refuse(entry, &error, now),
+        }
+    }
+
+    /// The first number that no device of this virtio type or its like has.
+    pub(super) fn free_place(&self, kind: u16) -> usize {
+        let is_taken = |place: &usize| match kind {
+            block::KIND if self.disks.get(*place).is_some_and(Option::is_some) => true,
+            network::KIND if self.cards.get(*place).is_some_and(Option::is_some) => true,
+            _ => self
+                .drivers
+                .iter()
+                .any(|it| (it.kind, it.place) == (kind, *place)),
+        };
+        (0..usize::MAX).take_while(is_taken).count()
+    }
+
+    /// Names new disks and cards. The order does not depend on which of them was ready first.
+    pub(super) fn give_names(&mut self, now: Instant) {
+        // A name stays unused for a tick, so that nobody takes the next disk for the same one.
+        let is_removed = |disk: &SharedDisk| disk.0.is_removed();
+        self.has_news = self.disks.iter().flatten().any(is_removed);
+        if self.has_news {
+            for disk in &mut self.disks {
+                disk.take_if(|disk| disk.0.is_removed() && !disk.0.has_completions());
+            }
+            return;
+        }
+        let hosts: Vec<_> = self
+            .controllers
+            .iter()
+            .map(|it| (it.entry, it.host.clone()))
+            .collect();
+        for is_removable in [false, true] {
+            for unit in hosts
+                .iter()
+                .flat_map(|(_, host)| host.units.borrow().clone())
+            {
+                let disk = unit
+                    .disk
+                    .borrow()
+                    .clone()
+                    .filter(|it| it.name.get().is_empty());
+                let Some(disk) = disk.filter(|it| it.geometry.is_removable == is_removable) else {
+                    continue;
+                };
+                let place = self.free_place(block::KIND);
+                match block::NAMES.get(place) {
+                    Some(name) => {
+                        self.disks[place].insert(SharedDisk(disk)).0.name.set(name);
+                        unit.shown.borrow_mut().reason.clear();
+                    }
+                    None => {
+                        unit.shown.borrow_mut().reason = Error::TooMany("DISKS_MAX").to_string()
+                    }
+                }
+            }
+        }
+        for (entry, host) in hosts {
+            if let Err(error) = self.name_card(entry, host) {
+                self.refuse(entry, &error, now);
+            }
+        }
+    }
+
+    fn name_card(&mut self, entry: usize, host: Rc<Host>) -> Result {
+        let Some((index, offer)) = self.controller_of(entry).zip(host.card.take()) else {
+            return Ok(());
+        };
+        let is_vacant = |port: &usize| {
+            self.cards[*port].is_some() && self.controllers.iter().all(|it| it.port != Some(*port))
+        };
+        let port = self.controllers[index]
+            .port
+            .or_else(|| (0..self.cards.len()).find(is_vacant));
+        let port = port.unwrap_or_else(|| self.free_place(network::KIND));
+        let name = network::NAMES
+            .get(port)
+            .ok_or(Error::TooMany("NETWORK_PORTS_MAX"))?;
+        self.controllers[index].port = Some(port);
+        self.cards[port]
+            .get_or_insert_with(|| Box::new(Card::new(name)))
+            .attach(host, offer)
+    }
+
+    /// Lets disks write their caches and stop, before the power goes.
+    pub fn shut_down(&mut self, clock: &mut dyn FnMut() -> Instant) {
+        let end = clock() + POWER_PATIENCE;
+        while self.controllers.iter().any(|it| it.task.is_some()) && clock() < end {
+            for index in 0..self.controllers.len() {
+                self.controllers[index].host.is_powering_off.set(true);
+                // The power goes all the same.
+                let _ = self.run(index, clock(), true);
+            }
+        }
+    }
+
+    /// The name of a controller's card.
+    pub(super) fn card_name(&self, entry: usize) -> Option<&'static str> {
+        let port = self.controllers[self.controller_of(entry)?].port?;
+        Some(self.cards[port].as_ref()?.facts().name)
+    }
+
+    pub(super) fn view_controller(
+        &self,
+        index: usize,
+        view: &mut DeviceView,
+        units: &mut Vec<UnitView>,
+    ) {
+        let Controller {
+            entry,
+            kind,
+            host,
+            interrupt,
+            ..
+        } = &self.controllers[index];
+        view.driver = kind.name;
+        view.label = self.card_name(*entry).unwrap_or_default();
+        (view.interrupts, view.interrupts_count) = match interrupt {
+            Interrupt::Message(name, message) => (*name, Some(self.setup.platform.count(message))),
+            Interrupt::Line(_) => ("intx", None),
+            Interrupt::Polled => ("polled", None),
+        };
+        if !host.is_settled() {
+            view.state = "starting";
+        }
+        view.wear_percent = host.wear_percent.get();
+        view.errors += host.unit_errors.get();
+        if let ("", Some(error)) = (view.last_error, host.last_unit_error.get()) {
+            view.last_error = error.field();
+        }
+        units.extend(host.units.borrow().iter().map(|unit| UnitView {
+            controller: view.address.to_string(),
+            ..unit.view()
+        }));
+    }
+}

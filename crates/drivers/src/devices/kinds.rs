@@ -1,0 +1,76 @@
+//! The device types that have a driver.
+
+use super::driver::{Driver, VirtioKind};
+use crate::controller::ControllerKind;
+use crate::pci::function::Function;
+use crate::virtio::block::{self, BlockDriver};
+use crate::virtio::console::{self, ConsoleDriver};
+use crate::virtio::entropy::{self, EntropyDriver};
+use crate::virtio::gpu::{self, GpuDriver};
+use crate::virtio::input::{self, InputDriver};
+use crate::virtio::network::{self, NetworkCard};
+use crate::{ahci, e1000, nvme, realtek, usb, virtio, vmxnet3};
+use alloc::boxed::Box;
+use rayos_base::limits::{DISPLAYS_MAX, ENTROPY_SOURCES_MAX, VIRTIO_CONSOLES_MAX};
+
+static CONTROLLERS: &[ControllerKind] = &[
+    ahci::KIND,
+    e1000::KIND,
+    e1000::IGB,
+    nvme::KIND,
+    realtek::RTL8139,
+    realtek::RTL8168,
+    realtek::RTL8169,
+    usb::KIND,
+    virtio::scsi::KIND,
+    vmxnet3::KIND,
+];
+
+pub fn controller_for(function: &Function) -> Option<&'static ControllerKind> {
+    CONTROLLERS.iter().find(|kind| (kind.drives)(function))
+}
+
+pub static KINDS: &[VirtioKind] = &kinds::<false>();
+/// With `agent=on`.
+pub static KINDS_WITH_AGENT: &[VirtioKind] = &kinds::<true>();
+
+const fn kinds<const HAS_AGENT: bool>() -> [VirtioKind; 6] {
+    [
+        VirtioKind {
+            number: network::KIND,
+            limit: "NETWORK_PORTS_MAX",
+            make: |place| NetworkCard::new(place).map(boxed),
+        },
+        VirtioKind {
+            number: block::KIND,
+            limit: "DISKS_MAX",
+            make: |place| BlockDriver::new(place).map(boxed),
+        },
+        VirtioKind {
+            number: console::KIND,
+            limit: "VIRTIO_CONSOLES_MAX",
+            make: |place| {
+                (place < VIRTIO_CONSOLES_MAX).then(|| boxed(ConsoleDriver::new(HAS_AGENT)))
+            },
+        },
+        VirtioKind {
+            number: entropy::KIND,
+            limit: "ENTROPY_SOURCES_MAX",
+            make: |place| (place < ENTROPY_SOURCES_MAX).then(|| boxed(EntropyDriver::new())),
+        },
+        VirtioKind {
+            number: gpu::KIND,
+            limit: "DISPLAYS_MAX",
+            make: |place| (place < DISPLAYS_MAX).then(|| boxed(GpuDriver::new())),
+        },
+        VirtioKind {
+            number: input::KIND,
+            limit: "INPUT_DEVICES_MAX",
+            make: |place| InputDriver::new(place).map(boxed),
+        },
+    ]
+}
+
+fn boxed<D: Driver + 'static>(driver: D) -> Box<dyn Driver> {
+    Box::new(driver)
+}

@@ -1,0 +1,436 @@
+//! The device table: all PCI functions, their drivers and states.
+//!
+//! Every function has an entry with a state (driven, idle, failed, gone) and a reason.
+//! Drivers outlive their devices: a device that is plugged in again gets its previous
+//! driver, name and memory.
+
+mod controllers;
+pub mod driver;
+mod entry;
+pub mod kinds;
+mod life;
+mod mapped;
+mod offers;
+pub mod platform;
+mod slots;
+#[cfg(test)]
+mod tests;
+mod undriven;
+pub mod view;
+
+use crate::controller::card::Card;
+use crate::controller::disk::SharedDisk;
+use crate::pci::address::Address;
+use crate::pci::assign::Windows;
+use crate::pci::class;
+use crate::pci::config::ConfigSpace;
+use crate::pci::enumerate::visit_all;
+use crate::pci::function::{Function, Header};
+use crate::virtio::network;
+use alloc::boxed::Box;
+use alloc::vec::Vec;
+use controllers::Controller;
+use driver::{Driver, VirtioKind};
+use entry::{Entry, Interrupts, State};
+use platform::Platform;
+use rayos_base::fixed;
+use rayos_base::limits::{
+    DEVICE_LINES_MAX, DISKS_MAX, DRIVERS_MAX, HOT_PLUG_SLOTS_MAX, NETWORK_PORTS_MAX,
+    PCI_FUNCTIONS_MAX, USB_DEVICES_MAX,
+};
+use rayos_base::log::Level;
+use rayos_base::metric::Usage;
+use rayos_base::mmio_place::MmioPlace;
+use rayos_base::network_port::NetworkPort;
+use rayos_base::pause::Pause;
+use rayos_base::time::{Duration, Instant};
+use slots::SlotEntry;
+use view::{DeviceView, DevicesView};
+
+/// The polling interval of devices without an interrupt.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// How often devices are checked for removal and for requested resets.
+const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+/// How long the boot waits for disks that spin up and for USB devices.
+const SETTLE_PATIENCE: Duration = Duration::from_secs(10);
+
+/// A driver, and the entry of its device.
+struct DriverSlot {
+    kind: u16,
+    /// Its number among the devices of its type.
+    place: usize,
+    driver: Box<dyn Driver>,
+    entry: Option<usize>,
+}
+
+/// What the machine provides: its buses, and the drivers for them.
+pub struct Setup {
+    pub config: Box<dyn ConfigSpace>,
+    /// How configuration space is accessed, for reports.
+    pub access: &'static str,
+    pub platform: Box<dyn Platform>,
+    /// Address windows for functions on the first bus without addresses from the firmware.
+    pub windows: Windows,
+    pub kinds: &'static [VirtioKind],
+    pub mapped: Vec<MmioPlace>,
+}
+
+pub struct Devices {
+    setup: Setup,
+    entries: Vec<Entry>,
+    drivers: Vec<DriverSlot>,
+    slots: Vec<SlotEntry>,
+    controllers: Vec<Controller>,
+    /// The disks and cards of controllers, by their numbers; virtio drivers have the others.
+    disks: [Option<SharedDisk>; DISKS_MAX],
+    cards: [Option<Box<Card>>; NETWORK_PORTS_MAX],
+    /// Has one of them come or gone?
+    has_news: bool,
+    start: Start,
+    unlisted: u64,
+    next_look: Instant,
+}
+
+/// The progress of the initial scan.
+enum Start {
+    Waiting,
+    Searching,
+    /// These functions are still to be added.
+    Adding(Vec<Function>),
+    /// Controllers are looking for what is attached to them.
+    Settling {
+        until: Instant,
+    },
+    Done,
+}
+
+/// Why a device cannot be reset.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ResetError {
+    NoSuchDevice,
+    Gone,
+    NoDriver,
+}
+
+impl ResetError {
+    pub const fn reason(self) -> &'static str {
+        match self {
+            Self::NoSuchDevice => "no device at that address; see device list",
+            Self::Gone => "the device at that address was unplugged",
+            Self::NoDriver => "the device at that address has no driver, so it cannot be reset",
+        }
+    }
+}
+
+impl Devices {
+    /// Does not access any device yet; `poll` finds and starts them one by one.
+    pub fn new(setup: Setup, now: Instant) -> Self {
+        Self {
+            setup,
+            entries: Vec::with_capacity(PCI_FUNCTIONS_MAX),
+            drivers: Vec::with_capacity(DRIVERS_MAX),
+            slots: Vec::with_capacity(HOT_PLUG_SLOTS_MAX),
+            controllers: Vec::new(),
+            disks: Default::default(),
+            cards: Default::default(),
+            has_news: false,
+            start: Start::Waiting,
+            unlisted: 0,
+            next_look: now + LOOK_INTERVAL,
+        }
+    }
+
+    /// Is the initial scan complete?
+    pub const fn are_started(&self) -> bool {
+        matches!(self.start, Start::Done)
+    }
+
+    /// Continues the initial scan by one step. The first call does nothing, so that the shell
+    /// can show its prompt before buses are scanned.
+    fn go_on_starting(&mut self, now: Instant) {
+        match &mut self.start {
+            Start::Waiting => self.start = Start::Searching,
+            Start::Searching => {
+                let mut found = self.find_mapped(now);
+                visit_all(
+                    self.setup.config.as_ref(),
+                    &mut |function| match found.len() < PCI_FUNCTIONS_MAX {
+                        true => found.push(function),
+                        false => self.unlisted += 1,
+                    },
+                );
+                // Functions are taken from the end.
+                found.reverse();
+                self.start = Start::Adding(found);
+            }
+            Start::Adding(found) => match found.pop() {
+                Some(function) => self.add(function, now),
+                None => {
+                    self.start = Start::Settling {
+                        until: now + SETTLE_PATIENCE,
+                    };
+                    let (all, driven) = (self.entries.len(), self.drivers.len());
+                    let text = format_args!("found {all} PCI functions, {driven} virtio devices");
+                    self.setup.platform.log(now, Level::Debug, text);
+                }
+            },
+            Start::Settling { .. } | Start::Done => {}
+        }
+    }
+
+    fn may_end_start(&self, now: Instant) -> bool {
+        let are_settled = || self.controllers.iter().all(|it| it.host.is_settled());
+        matches!(self.start, Start::Settling { until } if now >= until || are_settled())
+    }
+
+    /// Takes a pause of the machine out of the timeouts of all devices.
+    pub fn on_pause(&mut self, pause: Pause) {
+        if let Start::Settling { until } = &mut self.start {
+            pause.postpone(until);
+        }
+        for entry in self.entries.iter_mut() {
+            if let State::Resetting { until } = &mut entry.state {
+                pause.postpone(until);
+            }
+        }
+        for known in self.drivers.iter_mut() {
+            known.driver.on_pause(pause);
+        }
+        for controller in self.controllers.iter() {
+            controller.host.paused.update(|it| it.plus(pause.length));
+        }
+    }
+
+    /// Handles interrupts, deadlines and changes of all devices.
+    pub fn poll(&mut self, now: Instant) {
+        self.go_on_starting(now);
+        let signals = self.setup.platform.take_signals();
+        let is_look = now >= self.next_look;
+        for index in 0..self.entries.len() {
+            match self.entries[index].state {
+                State::Driven => self.poll_driven(index, now, &signals, is_look),
+                State::Resetting { .. } => self.continue_reset(index, now),
+                _ => {}
+            }
+        }
+        self.poll_controllers(now, &signals, is_look);
+        if self.may_end_start(now) {
+            self.start = Start::Done;
+        }
+        if self.has_news && self.are_started() {
+            self.give_names(now);
+        }
+        for line in 0..DEVICE_LINES_MAX as u8 {
+            if signals.lines & 1 << line != 0 {
+                self.setup.platform.open_line(line);
+            }
+        }
+        self.poll_slots(now, signals.slots, is_look);
+        if is_look {
+            self.next_look = now + LOOK_INTERVAL;
+        }
+    }
+
+    /// Called before the loop sleeps; true if a device has something to handle already.
+    pub fn rest(&mut self, now: Instant) -> bool {
+        let mut has_more = !self.controllers.is_empty() && self.rest_controllers(now);
+        has_more |= match self.start {
+            Start::Done => self.has_news,
+            Start::Settling { .. } => self.may_end_start(now),
+            _ => true,
+        };
+        for index in 0..self.drivers.len() {
+            match self.drivers[index].driver.rest() {
+                Ok(more) => has_more |= more,
+                Err(error) => {
+                    if let Some(entry) = self.drivers[index].entry {
+                        self.on_protocol_error(entry, error, now);
+                    }
+                }
+            }
+        }
+        has_more
+    }
+
+    pub fn next_deadline(&self, now: Instant) -> Option<Instant> {
+        let mut next = (!self.entries.is_empty()).then_some(self.next_look);
+        let mut earliest = |at: Instant| next = Some(next.map_or(at, |next| next.min(at)));
+        for entry in &self.entries {
+            let polled =
+                matches!(&entry.link, Some(link) if matches!(link.interrupts, Interrupts::Polled));
+            if polled || matches!(entry.state, State::Resetting { .. }) {
+                earliest(now + POLL_INTERVAL);
+            }
+        }
+        for slot in &self.drivers {
+            if let Some(at) = slot.driver.next_deadline() {
+                earliest(at);
+            }
+        }
+        for controller in &self.controllers {
+            earliest(controller.next_deadline(now));
+        }
+        for slot in &self.slots {
+            if slot.slot.next_deadline().is_some() {
+                earliest(now + POLL_INTERVAL);
+            }
+        }
+        next
+    }
+
+    /// Driver number `place` of a type, whether it has a device or not.
+    pub fn of_kind(&mut self, kind: u16, place: usize) -> Option<&mut (dyn Driver + 'static)> {
+        let mut slots = self.drivers.iter_mut();
+        let slot = slots.find(|slot| slot.kind == kind && slot.place == place)?;
+        Some(slot.driver.as_mut())
+    }
+
+    /// Network port `index`; it stays when its card is removed.
+    pub fn port(&mut self, index: usize) -> Option<&mut dyn NetworkPort> {
+        if self.cards.get(index)?.is_some() {
+            return Some(self.cards[index].as_deref_mut()?);
+        }
+        self.of_kind(network::KIND, index)?.network_port()
+    }
+
+    /// Resets a device by command.
+    pub fn reset(&mut self, address: Address, now: Instant) -> Result<(), ResetError> {
+        let index = self.find(address).ok_or(ResetError::NoSuchDevice)?;
+        match self.entries[index].state {
+            State::Gone => Err(ResetError::Gone),
+            State::Idle if kinds::controller_for(&self.entries[index].function).is_none() => {
+                Err(ResetError::NoDriver)
+            }
+            State::Resetting { .. } => Ok(()),
+            State::Driven => {
+                self.begin_reset(index, now, format_args!("was reset by command"));
+                Ok(())
+            }
+            State::Idle | State::Failed => {
+                self.entries[index].errors = 0;
+                self.start(index, now);
+                Ok(())
+            }
+        }
+    }
+
+    pub fn view(&self, view: &mut DevicesView) {
+        view.devices.clear();
+        view.unlisted = self.unlisted;
+        view.access = self.setup.access;
+        view.units.clear();
+        for (index, entry) in self.entries.iter().enumerate() {
+            let mut device = self.view_of(entry);
+            if let Some(controller) = self.controller_of(index) {
+                self.view_controller(controller, &mut device, &mut view.units);
+            }
+            // Both tables have the same capacity.
+            let _ = view.devices.push(device);
+        }
+        view.devices.sort_unstable_by_key(|device| device.address);
+    }
+
+    fn view_of(&self, entry: &Entry) -> DeviceView {
+        let slot = entry.driver.and_then(|index| self.drivers.get(index));
+        let function = &entry.function;
+        let interrupts = entry.link.as_ref().map(|link| &link.interrupts);
+        let counts = |message| self.setup.platform.count(message);
+        let port = self.slot_of(entry);
+        let mut view = DeviceView {
+            address: function.address,
+            vendor: function.vendor,
+            device: function.device,
+            class: [function.class, function.subclass, function.interface],
+            what: what(function),
+            driver: slot.map_or(self.bridge_driver(entry), |slot| slot.driver.name()),
+            label: slot.map_or("", |slot| slot.driver.label()),
+            state: entry.state.name(),
+            reason: entry.reason.clone(),
+            is_missed: match entry.state {
+                State::Idle => entry.is_missed,
+                State::Failed => true,
+                _ => false,
+            },
+            since: entry.since,
+            interrupts: match (interrupts, port) {
+                (Some(interrupts), _) => interrupts.name(),
+                (None, Some(port)) => port.interrupts(),
+                (None, None) => "",
+            },
+            interrupts_count: match (interrupts, port) {
+                (Some(Interrupts::Messages { config, queues, .. }), _) => {
+                    Some(counts(config) + counts(queues))
+                }
+                (Some(Interrupts::Edge(_, message)), _) => Some(counts(message)),
+                (_, Some(port)) => port.message.as_ref().map(counts),
+                _ => None,
+            },
+            resets: entry.resets,
+            errors: entry.errors,
+            last_error: entry.last_error.map_or("", |error| error.field()),
+            queues: fixed::Vec::new(),
+            wear_percent: None,
+        };
+        if let Some(slot) = slot {
+            slot.driver.visit_queues(&mut |queue| {
+                // Only the first queues fit.
+                let _ = view.queues.push(*queue);
+            });
+        }
+        view
+    }
+
+    pub fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {
+        visit(
+            &Usage::of("PCI_FUNCTIONS_MAX", PCI_FUNCTIONS_MAX)
+                .used(self.entries.len() as u64)
+                .refused(self.unlisted),
+        );
+        visit(&Usage::of("DRIVERS_MAX", DRIVERS_MAX).used(self.drivers.len() as u64));
+        visit(&Usage::of("HOT_PLUG_SLOTS_MAX", HOT_PLUG_SLOTS_MAX).used(self.slots.len() as u64));
+        let ports = self
+            .drivers
+            .iter()
+            .filter(|slot| slot.kind == network::KIND);
+        let ports = ports.count() + self.cards.iter().flatten().count();
+        visit(&usage!(NETWORK_PORTS_MAX, used: ports));
+        for host in self.controllers.iter().map(|it| &it.host) {
+            let units = host.units.borrow();
+            if let count @ 1.. = units
+                .iter()
+                .filter(|it| it.shown.borrow().id.is_some())
+                .count()
+            {
+                visit(&usage!(USB_DEVICES_MAX, used: count));
+                visit(&host.keys.borrow().level("USB_KEY_EVENTS_MAX"));
+            }
+        }
+    }
+
+    fn find(&self, address: Address) -> Option<usize> {
+        let mut entries = self.entries.iter();
+        entries.position(|entry| entry.function.address == address)
+    }
+
+    fn slot_of(&self, entry: &Entry) -> Option<&SlotEntry> {
+        let address = entry.function.address;
+        let mut slots = self.slots.iter();
+        slots.find(|slot| slot.slot.bridge.address == address)
+    }
+
+    fn bridge_driver(&self, entry: &Entry) -> &'static str {
+        match entry.function.header {
+            Header::Bridge if self.slot_of(entry).is_some() => "pcie-hot-plug",
+            Header::Bridge => "pci-bridge",
+            _ => "",
+        }
+    }
+}
+
+/// The description of a function.
+fn what(function: &Function) -> &'static str {
+    match function.virtio_kind() {
+        Some(kind) => class::virtio_name(kind),
+        None => class::name(function.class, function.subclass),
+    }
+}

@@ -1,0 +1,51 @@
+//! What the device table needs from the machine.
+
+use crate::pci::config::SharedRegisters;
+use crate::pci::messages::Message;
+use core::fmt;
+use rayos_base::log::Level;
+use rayos_base::time::Instant;
+use rayos_platform::memory::MemoryError;
+
+/// Pending interrupts, one bit per table entry.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Signals {
+    /// Devices with configuration changes.
+    pub configs: u64,
+    /// Devices with used buffers.
+    pub queues: u64,
+    /// Hot-plug slots with events.
+    pub slots: u64,
+    /// Asserted INTx lines; each is masked until `open_line`.
+    pub lines: u64,
+}
+
+/// The bit that an interrupt sets.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Signal {
+    Config(usize),
+    Queues(usize),
+    Slot(usize),
+}
+
+pub trait Platform: Send {
+    fn map(&self, physical: u64, bytes: usize) -> Result<SharedRegisters, MemoryError>;
+    /// Allocates a message interrupt that sets a bit; `None` if there is no free vector.
+    fn allocate_message(&mut self, source: &'static str, signal: Signal) -> Option<Message>;
+    fn release_message(&mut self, message: Message);
+    /// How often the interrupt was raised.
+    fn count(&self, message: &Message) -> u64;
+    /// Connects an INTx line; returns its bit in `Signals::lines`, or `None` if it is not
+    /// routed.
+    fn connect_line(&mut self, irq: u8) -> Option<u8>;
+    /// Unmasks a line after its devices were handled.
+    fn open_line(&mut self, line: u8);
+    /// Connects a rising edge of an input of the I/O APIC; `None` if there is no such input or no free vector.
+    fn connect_edge(&mut self, _: &'static str, _input: u32, _: Signal) -> Option<Message> {
+        None
+    }
+    fn release_edge(&mut self, _input: u32, _: Message) {}
+    /// Takes the pending interrupts.
+    fn take_signals(&mut self) -> Signals;
+    fn log(&self, now: Instant, level: Level, text: fmt::Arguments<'_>);
+}

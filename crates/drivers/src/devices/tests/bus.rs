@@ -1,0 +1,226 @@
+//! What connects a register model to its driver, and falsifies what it says.
+
+use crate::devices::platform::{Platform, Signal, Signals};
+use crate::pci::config::SharedRegisters;
+use crate::pci::messages::Message;
+use rayos_base::log::Level;
+use rayos_base::prng::Prng;
+use rayos_base::registers::Registers;
+use rayos_base::time::Instant;
+use rayos_platform::memory::{MemoryError, read_as_device, write_as_device};
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::{Arc, Mutex, MutexGuard};
+
+/// Where a model's BARs begin.
+pub const BASE: u64 = 0xfe00_0000;
+pub const SECTORS: u64 = 64;
+
+/// An honest device.
+pub trait Model: Send {
+    fn reset(&mut self, bus: &mut Bus);
+    /// Returns what the register reads as from now on.
+    fn on_write(&mut self, bus: &mut Bus, offset: usize, value: u32) -> u32;
+    /// Does its work in memory.
+    fn step(&mut self, bus: &mut Bus);
+}
+
+pub struct Bus {
+    pub registers: BTreeMap<usize, u32>,
+    pub prng: Prng,
+    /// One in so many register reads and memory writes is false.
+    pub lie_rate: Option<u64>,
+    pub lies: u64,
+    /// Memory that the device may write to.
+    pub writable: Vec<Range<u64>>,
+    /// Accesses to other memory.
+    pub strays: u64,
+    pub is_interrupting: bool,
+    pub is_unplugged: bool,
+    pub disk: Vec<u8>,
+    pub bad_sector: Option<u64>,
+    pub log: Vec<String>,
+}
+
+impl Bus {
+    pub fn get(&self, offset: usize) -> u32 {
+        self.registers.get(&offset).copied().unwrap_or(0)
+    }
+
+    pub fn address(&self, offset: usize) -> u64 {
+        (u64::from(self.get(offset + 4)) << 32 | u64::from(self.get(offset))) & u64::MAX >> 8
+    }
+
+    pub fn set(&mut self, offset: usize, value: u32) {
+        self.registers.insert(offset, value);
+    }
+
+    fn falsify(&mut self, bytes: &mut [u8]) {
+        if bytes.is_empty() || !self.lie_rate.is_some_and(|rate| self.prng.one_in(rate)) {
+            return;
+        }
+        let (truth, at) = (bytes.to_vec(), self.prng.below(bytes.len() as u64) as usize);
+        match self.prng.below(8) {
+            0 => self.prng.fill(bytes),
+            1 => bytes[at..].fill(0xff),
+            2 => bytes[at..].fill(0),
+            3 | 4 => bytes[at] = self.prng.next_u64() as u8,
+            _ => bytes[at] ^= 1 << self.prng.below(8),
+        }
+        self.lies += u64::from(*bytes != *truth);
+    }
+
+    pub fn read(&mut self, address: u64, count: usize) -> Vec<u8> {
+        let mut bytes = vec![0; count];
+        self.strays += u64::from(!read_as_device(address, &mut bytes));
+        bytes
+    }
+
+    /// A little-endian number of so many bytes.
+    pub fn number(&mut self, address: u64, count: usize) -> u64 {
+        self.read(address, count)
+            .iter()
+            .rfold(0, |sum, byte| sum << 8 | u64::from(*byte))
+    }
+
+    pub fn write(&mut self, address: u64, bytes: &[u8]) {
+        let mut bytes = bytes.to_vec();
+        self.falsify(&mut bytes);
+        self.write_truly(address, &bytes);
+    }
+
+    pub fn write_words(&mut self, address: u64, words: &[u32]) {
+        self.write(
+            address,
+            &words
+                .iter()
+                .flat_map(|it| it.to_le_bytes())
+                .collect::<Vec<_>>(),
+        );
+    }
+
+    fn write_truly(&mut self, address: u64, bytes: &[u8]) {
+        let covers =
+            |it: &Range<u64>| it.contains(&address) && address + bytes.len() as u64 <= it.end;
+        self.strays +=
+            u64::from(!(self.writable.iter().any(covers) && write_as_device(address, bytes)));
+        self.is_interrupting = true;
+    }
+
+    /// Moves sectors, which are never false: no driver could tell. Says whether they are good.
+    pub fn transfer(&mut self, mut sector: u64, pieces: &[(u64, u64)], is_write: bool) -> bool {
+        pieces.iter().all(|&(address, bytes)| {
+            let sectors = sector..sector.saturating_add(bytes / 512);
+            sector = sectors.end;
+            if sector > SECTORS || self.bad_sector.is_some_and(|it| sectors.contains(&it)) {
+                return false;
+            }
+            let range = sectors.start as usize * 512..sector as usize * 512;
+            let data = if is_write {
+                self.read(address, range.len())
+            } else {
+                self.disk[range.clone()].to_vec()
+            };
+            match is_write {
+                true => self.disk[range].copy_from_slice(&data),
+                false => self.write_truly(address, &data),
+            }
+            true
+        })
+    }
+}
+
+/// A machine with one device, and a range of that device's registers.
+#[derive(Clone)]
+pub struct Board(Arc<Mutex<(Bus, Box<dyn Model>)>>, Range<usize>);
+
+impl Board {
+    pub fn new(mut model: Box<dyn Model>) -> Self {
+        let mut bus = Bus {
+            registers: BTreeMap::new(),
+            prng: Prng::new(1),
+            lie_rate: None,
+            lies: 0,
+            writable: Vec::new(),
+            strays: 0,
+            is_interrupting: false,
+            is_unplugged: false,
+            disk: vec![0; SECTORS as usize * 512],
+            bad_sector: None,
+            log: Vec::new(),
+        };
+        model.reset(&mut bus);
+        Self(Arc::new(Mutex::new((bus, model))), 0..0)
+    }
+
+    pub fn lock(&self) -> MutexGuard<'_, (Bus, Box<dyn Model>)> {
+        self.0.lock().unwrap()
+    }
+
+    fn read<const BYTES: usize>(&self, offset: usize) -> [u8; BYTES] {
+        let bus = &mut self.lock().0;
+        let mut bytes = [0xff; BYTES];
+        if !bus.is_unplugged && offset < self.bytes() {
+            bytes.copy_from_slice(&bus.get(self.1.start + offset).to_le_bytes()[..BYTES]);
+            bus.falsify(&mut bytes);
+        }
+        bytes
+    }
+}
+
+impl Registers for Board {
+    fn bytes(&self) -> usize {
+        self.1.len()
+    }
+    fn read_u8(&self, offset: usize) -> u8 {
+        u8::from_le_bytes(self.read(offset))
+    }
+    fn read_u16(&self, offset: usize) -> u16 {
+        u16::from_le_bytes(self.read(offset))
+    }
+    fn read_u32(&self, offset: usize) -> u32 {
+        u32::from_le_bytes(self.read(offset))
+    }
+    fn write_u8(&self, offset: usize, value: u8) {
+        self.write_u32(offset, value.into());
+    }
+    fn write_u16(&self, offset: usize, value: u16) {
+        self.write_u32(offset, value.into());
+    }
+    fn write_u32(&self, offset: usize, value: u32) {
+        let (bus, model) = &mut *self.lock();
+        let value = model.on_write(bus, self.1.start + offset, value);
+        bus.set(self.1.start + offset, value);
+    }
+}
+
+impl Platform for Board {
+    fn map(&self, physical: u64, bytes: usize) -> Result<SharedRegisters, MemoryError> {
+        let start = (physical - BASE) as usize;
+        Ok(Arc::new(Self(self.0.clone(), start..start + bytes)))
+    }
+    fn allocate_message(&mut self, _: &'static str, _: Signal) -> Option<Message> {
+        Some(Message {
+            address: 0,
+            data: 0,
+            vector: 0,
+        })
+    }
+    fn release_message(&mut self, _: Message) {}
+    fn count(&self, _: &Message) -> u64 {
+        0
+    }
+    fn connect_line(&mut self, _: u8) -> Option<u8> {
+        None
+    }
+    fn open_line(&mut self, _: u8) {}
+    fn take_signals(&mut self) -> Signals {
+        Signals {
+            queues: std::mem::take(&mut self.lock().0.is_interrupting).into(),
+            ..Signals::default()
+        }
+    }
+    fn log(&self, _: Instant, _: Level, text: core::fmt::Arguments<'_>) {
+        self.lock().0.log.push(text.to_string());
+    }
+}

@@ -1,0 +1,462 @@
+//! The drivers of controllers with devices that work, lie, fail and vanish.
+
+use super::bus::{BASE, Board, Model};
+use super::models::{Ahci, E1000, Nvme, Realtek, VirtioScsi, Vmxnet3};
+use super::usb_model::{DISK, HUB, KEYBOARD, TYPED, Usb};
+use super::*;
+use crate::pci::function::{COMMAND_MASTER, Function};
+use rayos_base::buffer::Buffer;
+use rayos_base::disk::DiskOperation::{self, Flush, Read, Write};
+use rayos_base::disk::{DiskError, DiskRequest, Payload, Pieces};
+use rayos_base::input::Keymap;
+use rayos_base::limits::DISKS_MAX;
+use rayos_platform::memory::allocate_buffer;
+use std::ops::Range;
+
+const LIES: u64 = 10_000;
+const BUFFERS: usize = 4;
+const BUFFER_BYTES: usize = 5 * 4096;
+
+struct Pc {
+    board: Board,
+    config: FakeConfig,
+    devices: Devices,
+    now: Instant,
+    /// Those that no disk has, and where all of them are.
+    buffers: Vec<Buffer>,
+    ranges: Vec<Range<u64>>,
+    results: Vec<Result<(), DiskError>>,
+    frames: Vec<usize>,
+    keys: Vec<(u16, i32)>,
+}
+
+fn function(vendor: u16, device: u16, class: u32, bar: usize) -> FakeFunction {
+    let mut function = FakeFunction::new(vendor, device, 0).range(bar, BASE, 0x4000, false);
+    function.set(8, class << 8);
+    function.capability(0xa0, &[5])
+}
+
+fn nvme() -> Pc {
+    Pc::new(function(1, 1, 0x01_0802, 0), Nvme::default())
+}
+
+fn ahci() -> Pc {
+    Pc::new(function(1, 1, 0x01_0601, 5), Ahci)
+}
+
+fn usb(devices: Vec<Vec<u8>>) -> Pc {
+    Pc::new(function(1, 1, 0x0c_0330, 0), Usb::with(devices))
+}
+
+fn desk() -> Pc {
+    usb(vec![DISK.into(), KEYBOARD.into()])
+}
+
+fn scsi() -> Pc {
+    let mut function = card().range(4, BASE, 0x4000, true);
+    function.set(0, 0x1048_1af4);
+    function.set(0x94, 0x1804);
+    Pc::new(function, VirtioScsi::default())
+}
+
+impl Pc {
+    fn new(function: FakeFunction, model: impl Model + 'static) -> Self {
+        let (board, config) = (
+            Board::new(Box::new(model)),
+            FakeConfig::with([(at(0, 0, 0), function)]),
+        );
+        let setup = Setup {
+            config: Box::new(config.clone()),
+            access: "test",
+            platform: Box::new(board.clone()),
+            windows: Windows::new(),
+            kinds: KINDS,
+            mapped: Default::default(),
+        };
+        let buffers: Vec<_> = (0..BUFFERS)
+            .map(|_| allocate_buffer(BUFFER_BYTES).unwrap())
+            .collect();
+        let ranges = buffers
+            .iter()
+            .map(Buffer::device_address)
+            .map(|it| it..it + BUFFER_BYTES as u64)
+            .collect();
+        let mut pc = Self {
+            board,
+            config,
+            devices: Devices::new(setup, NOW),
+            now: NOW,
+            buffers,
+            ranges,
+            results: Vec::new(),
+            frames: Vec::new(),
+            keys: Vec::new(),
+        };
+        pc.settle();
+        pc
+    }
+
+    fn view(&self) -> Box<DevicesView> {
+        let mut view = Box::default();
+        self.devices.view(&mut view);
+        view
+    }
+
+    /// Ends a tick, lets the device work, sleeps, and begins the next tick.
+    fn tick(&mut self) {
+        let has_more = self.devices.rest(self.now);
+        if self
+            .config
+            .space()
+            .functions
+            .values()
+            .any(|it| it.get(4) as u16 & COMMAND_MASTER != 0)
+        {
+            let (bus, model) = &mut *self.board.lock();
+            bus.writable.clone_from(&self.ranges);
+            for memory in self
+                .devices
+                .controllers
+                .iter()
+                .flat_map(|it| it.host.memory.borrow().clone())
+            {
+                bus.writable
+                    .push(memory.device_address()..memory.device_address() + memory.bytes() as u64);
+            }
+            model.step(bus);
+        }
+        self.now = match has_more || self.board.lock().0.is_interrupting {
+            true => self.now + Duration::from_millis(1),
+            false => self.devices.next_deadline(self.now).unwrap(),
+        };
+        self.devices.poll(self.now);
+        self.devices
+            .route_input(Keymap::Us, &mut |key| self.keys.push((key.code, key.value)));
+        for index in 0..DISKS_MAX {
+            while let Some(done) = self.devices.disk(index).and_then(|it| it.completed()) {
+                self.results.push(done.result);
+                self.take_back(done.request.data);
+            }
+        }
+        while let Some(port) = self.devices.port(0)
+            && let Some(frame) = port.receive()
+        {
+            self.frames.push(frame.len());
+            port.recycle(frame);
+        }
+    }
+
+    fn take_back(&mut self, data: Payload) {
+        if let Payload::Many(mut pieces) = data {
+            self.buffers
+                .extend(std::iter::from_fn(|| Some(pieces.0.pop()?.0)));
+        }
+    }
+
+    fn until(&mut self, is_done: impl Fn(&Self) -> bool) {
+        for _ in 0..10_000 {
+            self.tick();
+            if is_done(self) {
+                return;
+            }
+        }
+        panic!("it never ends: {:?}", self.view());
+    }
+
+    fn settle(&mut self) {
+        self.until(
+            |Self {
+                 devices, buffers, ..
+             }| {
+                let is_settled = devices.controllers.iter().all(|it| it.host.is_settled());
+                is_settled && devices.are_started() && !devices.has_news && buffers.len() == BUFFERS
+            },
+        );
+    }
+
+    /// A request with pieces of so many sectors, if there are a disk and buffers.
+    fn submit(&mut self, operation: DiskOperation, sector: u64, sizes: &[usize]) {
+        let index = (0..DISKS_MAX).find(|it| self.devices.disk(*it).is_some());
+        let Some(index) = index.filter(|_| self.buffers.len() >= sizes.len()) else {
+            return;
+        };
+        let mut pieces = Box::<Pieces>::default();
+        sizes
+            .iter()
+            .for_each(|it| pieces.push(self.buffers.pop().unwrap(), it * 512).unwrap());
+        let (sectors, data) = (sizes.iter().sum::<usize>() as u64, Payload::Many(pieces));
+        if let Err((error, request)) = self.devices.disk(index).unwrap().submit(DiskRequest {
+            tag: 0,
+            operation,
+            sector,
+            sectors,
+            data,
+        }) {
+            self.results.push(Err(error));
+            self.take_back(request.data);
+        }
+    }
+
+    fn load(&mut self) {
+        self.submit(Write, 3, &[1]);
+        self.submit(Read, 8, &[1, 1]);
+        if let Some(port) = self.devices.port(0)
+            && let Some(frame) = port.take_frame(99)
+        {
+            port.transmit(frame, Offload::Nothing);
+            port.flush();
+        }
+    }
+
+    fn assert_works(&mut self) {
+        self.settle();
+        (self.results, self.frames) = Default::default();
+        self.load();
+        self.settle();
+        assert!(
+            self.results == [Ok(()); 2] || self.frames == [99],
+            "{:?} {:?}",
+            self.results,
+            self.view()
+        );
+        assert_eq!(self.board.lock().0.strays, 0);
+    }
+
+    fn unplug_and_return(&mut self) {
+        let mut functions = std::mem::take(&mut self.config.space().functions);
+        self.board.lock().0.is_unplugged = true;
+        self.until(|pc| pc.devices.controllers.is_empty() && pc.buffers.len() == BUFFERS);
+        functions.values_mut().for_each(|it| it.bytes[4] = 0);
+        self.config.space().functions = functions;
+        {
+            let (bus, model) = &mut *self.board.lock();
+            bus.is_unplugged = false;
+            model.reset(bus);
+        }
+        self.devices
+            .add(Function::read(&self.config, at(0, 0, 0)).unwrap(), self.now);
+    }
+
+    /// After each series of lies, all requests come back and a reset or a new card mends it.
+    fn survives_lies(mut self, names: &[&str]) {
+        let (mut round, mut counted) = (0, 0);
+        while self.board.lock().0.lies < LIES {
+            round += 1;
+            self.board.lock().0.lie_rate = Some([2, 4, 8, 16, 64][round % 5]);
+            for _ in 0..300 {
+                if self.devices.controllers.is_empty() {
+                    counted += self.view().devices[0].errors;
+                    self.devices.reset(at(0, 0, 0), self.now).unwrap();
+                }
+                self.load();
+                self.tick();
+            }
+            self.board.lock().0.lie_rate = None;
+            self.board.lock().0.strays = 0;
+            self.devices.reset(at(0, 0, 0), self.now).unwrap();
+            self.assert_works();
+            counted += self.view().devices[0].errors;
+            self.load();
+            self.unplug_and_return();
+            self.assert_works();
+        }
+        let log = self.board.lock().0.log.join("\n");
+        println!("{LIES} lies in {round} rounds, {counted} protocol errors");
+        assert!(counted > LIES / 100);
+        names
+            .iter()
+            .for_each(|name| assert!(log.contains(name), "nobody has named {name}"));
+    }
+}
+
+#[test]
+fn nvme_survives_lies() {
+    nvme().survives_lies(&[
+        "completed command",
+        "doorbell stride",
+        "capacity",
+        "command timed out",
+    ]);
+}
+
+#[test]
+fn ahci_survives_lies() {
+    ahci().survives_lies(&["running commands", "port interrupt status", "disk status"]);
+}
+
+#[test]
+fn virtio_scsi_survives_lies() {
+    scsi().survives_lies(&["used id", "response code"]);
+}
+
+#[test]
+fn usb_survives_lies() {
+    desk().survives_lies(&[
+        "transfer status",
+        "event type",
+        "status tag",
+        "descriptor type",
+        "slot number",
+    ]);
+}
+
+#[test]
+fn e1000_and_igb_survive_lies() {
+    for (device, is_igb) in [(0x10d3, false), (0x10c9, true)] {
+        let function = function(0x8086, device, 0x02_0000, 0).range(0, BASE, 0x2_0000, false);
+        Pc::new(function, E1000(is_igb)).survives_lies(&[
+            "frame length",
+            "hardware address",
+            "skipped descriptor",
+        ]);
+    }
+}
+
+#[test]
+fn r8169_survives_lies() {
+    let function = function(0x10ec, 0x8168, 0x02_0000, 0).range(2, BASE, 0x1000, false);
+    Pc::new(function, Realtek::default()).survives_lies(&[
+        "frame length",
+        "hardware address",
+        "skipped descriptor",
+    ]);
+}
+
+#[test]
+fn vmxnet3_survives_lies() {
+    let function = function(0x15ad, 0x07b0, 0x02_0000, 0).range(1, BASE + 0x4000, 0x4000, false);
+    Pc::new(function, Vmxnet3::default()).survives_lies(&[
+        "received descriptor",
+        "sent descriptor",
+        "queue error",
+    ]);
+}
+
+#[test]
+fn pieces_of_any_size_reach_their_sectors_and_a_bad_sector_fails_alone() {
+    for mut pc in [nvme(), ahci(), scsi(), desk()] {
+        let sizes = [3, 40, 8, 9];
+        let contents = |pc: &Pc| {
+            pc.buffers
+                .iter()
+                .rev()
+                .zip(sizes)
+                .flat_map(|(it, size)| it.bytes()[..size * 512].to_vec())
+                .collect::<Vec<_>>()
+        };
+        for operation in [Write, Read] {
+            pc.buffers
+                .iter_mut()
+                .for_each(|it| pc.board.lock().0.prng.fill(it.bytes_mut()));
+            pc.submit(operation, 1, &sizes);
+            pc.submit(Flush, 0, &[]);
+            pc.settle();
+            pc.until(|pc| pc.results.len() == 2);
+            assert_eq!(std::mem::take(&mut pc.results), [Ok(()); 2]);
+            assert!(pc.board.lock().0.disk[512..].starts_with(&contents(&pc)));
+        }
+        pc.board.lock().0.bad_sector = Some(3);
+        pc.submit(Read, 64, &[1]);
+        pc.load();
+        pc.settle();
+        assert_eq!((pc.results.len(), pc.view().devices[0].errors), (3, 0));
+        for result in [
+            Err(DiskError::OutOfRange { sector: 64 }),
+            Err(DiskError::Device { sector: 3 }),
+            Ok(()),
+        ] {
+            assert!(pc.results.contains(&result), "{:?}", pc.results);
+        }
+    }
+}
+
+#[test]
+fn a_disk_stays_during_a_reset_and_says_that_its_cache_may_be_lost() {
+    for mut pc in [nvme(), ahci(), scsi(), desk()] {
+        pc.submit(Write, 0, &[1]);
+        pc.devices.reset(at(0, 0, 0), pc.now).unwrap();
+        pc.submit(Read, 0, &[1]);
+        pc.settle();
+        assert_eq!(pc.results, [Err(DiskError::Gone), Ok(())]);
+        assert_eq!(pc.devices.disk(0).unwrap().facts().starts, 2);
+    }
+}
+
+#[test]
+fn a_sata_disk_can_be_pulled_under_load_and_pushed_back() {
+    let mut pc = ahci();
+    pc.load();
+    for link in [0, 3] {
+        pc.board
+            .lock()
+            .0
+            .registers
+            .extend([(0x128, link), (0x110, 1 << 22), (8, 1)]);
+        pc.until(|pc| pc.devices.disks[0].is_some() == (link == 3));
+    }
+    assert_eq!(pc.results, [Err(DiskError::Gone); 2]);
+    pc.assert_works();
+}
+
+#[test]
+fn a_key_repeats_while_it_is_down_and_is_released_with_its_keyboard() {
+    let mut pc = desk();
+    pc.board.lock().0.set(TYPED, 4 << 16 | 2);
+    let start = pc.now;
+    pc.until(|pc| pc.keys.len() == 4);
+    assert_eq!(pc.now.since(start).as_millis() / 10, 53);
+    pc.devices.reset(at(0, 0, 0), pc.now).unwrap();
+    pc.settle();
+    assert_eq!(
+        pc.keys,
+        [(42, 1), (30, 1), (30, 2), (30, 2), (42, 0), (30, 0)]
+    );
+}
+
+#[test]
+fn a_hub_full_of_odd_descriptors_harms_none_of_its_other_devices() {
+    let changed = |at: usize, value| {
+        let mut bytes = KEYBOARD.to_vec();
+        bytes[at] = value;
+        bytes
+    };
+    let cases = [
+        (changed(0, 0), "descriptor length is 0"),
+        (changed(0, 3), "descriptor length is 3"),
+        (changed(9, 1), "descriptor length is 1"),
+        (changed(9, 200), "lacks an endpoint"),
+        (changed(11, 1), "lacks an endpoint"),
+        (changed(11, 0x80), "endpoint address is 128"),
+        (changed(13, 0), "packet size is 0"),
+        (changed(14, 7), "packet size is 1800"),
+        ([KEYBOARD, &[3, 48, 99]].concat(), "burst size is 99"),
+        (changed(3, 1), "no driver"),
+        (KEYBOARD[9..].repeat(9000), "no driver"),
+        (vec![], "no driver"),
+        (changed(15, 0), ""),
+        (DISK.into(), ""),
+        (HUB.into(), ""),
+    ];
+    let mut pc = usb(cases.iter().map(|it| it.0.clone()).collect());
+    let view = pc.view();
+    for (unit, (_, reason)) in view.units[1..].iter().zip(cases) {
+        assert!(
+            unit.reason.contains(reason) && (unit.state == "driven") == reason.is_empty(),
+            "{unit:?}"
+        );
+        assert!(!unit.model.contains('\x1b'));
+    }
+    assert!(view.units.last().unwrap().reason.contains("five hubs"));
+    assert_eq!((view.devices[0].errors, view.devices[0].resets), (7 * 6, 0));
+    pc.assert_works();
+}
+
+#[test]
+fn devices_beyond_the_limit_are_named() {
+    let view = usb(vec![HUB.into(); 15]).view();
+    assert!(
+        view.units
+            .iter()
+            .any(|it| it.reason.contains("USB_DEVICES_MAX"))
+    );
+}

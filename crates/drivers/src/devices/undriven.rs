@@ -1,0 +1,47 @@
+//! Devices without a driver: what the user goes without.
+
+use super::platform::Platform;
+use crate::pci::bars;
+use crate::pci::config::ConfigSpace;
+use crate::pci::function::Function;
+
+/// `None` for a device that nobody misses: it works without a driver, or nothing is attached to it.
+pub fn loss(
+    function: &Function,
+    config: &dyn ConfigSpace,
+    platform: &dyn Platform,
+) -> Option<&'static str> {
+    match (function.class, function.subclass) {
+        // Every chipset has one; it is missed when a disk hangs on it.
+        (0x01, 0x06) if !has_sata_device(function, config, platform) => None,
+        (0x01, _) => Some("its disks cannot be used"),
+        (0x02 | 0x0d, _) => Some("its network cannot be used"),
+        (0x0c, 0x03) => Some("its USB devices cannot be used"),
+        _ => None,
+    }
+}
+
+/// Does a port detect a device (AHCI 1.3.1, 3.1.4 and 3.3.10)? Yes, when the registers cannot be read.
+fn has_sata_device(function: &Function, config: &dyn ConfigSpace, platform: &dyn Platform) -> bool {
+    const REGISTERS_BAR: u8 = 5;
+    const PORTS_IMPLEMENTED: usize = 0x0c;
+    const FIRST_PORT: usize = 0x100;
+    const PORT_BYTES: usize = 0x80;
+    const PORT_STATUS: usize = 0x28;
+    const PORTS: usize = 32;
+    let bars = bars::placed(config, function);
+    let Some(bar) = bars.iter().find(|bar| bar.index == REGISTERS_BAR) else {
+        return true;
+    };
+    let bytes = bar.bytes.min((FIRST_PORT + PORTS * PORT_BYTES) as u64);
+    let Ok(registers) = platform.map(bar.start, bytes as usize) else {
+        return true;
+    };
+    let ports = registers.read_u32(PORTS_IMPLEMENTED);
+    let has_device = |port: usize| {
+        let status = registers.read_u32(FIRST_PORT + port * PORT_BYTES + PORT_STATUS);
+        matches!(status & 0xf, 1 | 3)
+    };
+    // All ones: it does not decode its memory.
+    ports == u32::MAX || (0..PORTS).any(|port| ports & 1 << port != 0 && has_device(port))
+}

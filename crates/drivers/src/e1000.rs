@@ -1,0 +1,257 @@
+//! Intel's gigabit cards: the families e1000, e1000e and igb.
+//!
+//! Sections are those of the 82574's datasheet, revision 3.4. An igb has the same registers, but
+//! the advanced descriptors of the 82576's datasheet, 7.1.5 and 7.2.2.
+
+use crate::controller::card::{PIECE_BYTES, RECEIVE_ENTRIES, Rings, SEND_ENTRIES, TcpOffload};
+use crate::controller::{ControllerKind, Host, Result};
+use alloc::boxed::Box;
+use rayos_platform::memory::SharedMemory;
+
+pub const KIND: ControllerKind = ControllerKind {
+    name: "e1000",
+    drives: |it| it.vendor == 0x8086 && matches!(it.device, 0x10d3 | 0x100e | 0x100f),
+    bars: &[0],
+    uses_message_table: false,
+    run: |host| Box::pin(run(host, false)),
+    halt,
+};
+
+/// 82576, I350, I210 and I211, for copper.
+pub const IGB: ControllerKind = ControllerKind {
+    name: "igb",
+    drives: |it| it.vendor == 0x8086 && matches!(it.device, 0x10c9 | 0x1521 | 0x1533 | 0x1539),
+    run: |host| Box::pin(run(host, true)),
+    ..KIND
+};
+
+const CONTROL: usize = 0x0000;
+const SET_LINK_UP: u32 = 1 << 6;
+/// Link reset, forced speed and duplex, removal of VLAN tags, PHY reset.
+const OVERRIDES: u32 = 1 << 3 | 3 << 11 | 3 << 30;
+const RESET: u32 = 1 << 26;
+const STATUS: usize = 0x0008;
+const LINK_UP: u32 = 1 << 1;
+const PHY: usize = 0x0020;
+/// Writes the PHY's control register: powered, and negotiating anew.
+const PHY_NEGOTIATE: u32 = 1 << 26 | 1 << 21 | 0x1340;
+const CAUSES: usize = 0x00c0;
+const THROTTLE: usize = 0x00c4;
+const UNMASK: usize = 0x00d0;
+const MASK: usize = 0x00d8;
+/// The link has changed, or a frame has come.
+const WANTED_CAUSES: u32 = 1 << 2 | 1 << 7;
+const RECEIVE_CONTROL: usize = 0x0100;
+/// Enabled, for all addresses because tenants have their own, without the CRC.
+const RECEIVE_ALL: u32 = 1 << 1 | 3 << 3 | 1 << 15 | 1 << 26;
+const SEND_CONTROL: usize = 0x0400;
+/// Enabled, padding short frames, with the collision settings and gaps of 4.6.6.
+const SEND_PADDED: u32 = 1 << 1 | 1 << 3 | 15 << 4 | 63 << 12;
+const SEND_GAPS: (usize, u32) = (0x0410, 8 | 8 << 10 | 6 << 20);
+const SEND_WRITE_BACK: (usize, u32) = (0x3828, 1 << 24 | 1 << 22 | 1 << 16);
+const RECEIVE_RING: usize = 0x2800;
+const SEND_RING: usize = 0x3800;
+const RING_BYTES: usize = 0x08;
+const RING_HEAD: usize = 0x10;
+const RING_TAIL: usize = 0x18;
+/// Of an igb: advanced descriptors with one buffer of 2 KiB, and both queues switched on.
+const IGB_QUEUES: [(usize, u32); 3] = [
+    (0x280c, 1 << 25 | 2),
+    (0x2828, QUEUE_ON),
+    (0x3828, QUEUE_ON),
+];
+const QUEUE_ON: u32 = 1 << 25;
+const RECEIVE_CHECKSUMS: usize = 0x5000;
+const ADDRESS: usize = 0x5400;
+
+const DESCRIPTOR_BYTES: usize = 16;
+const DONE: u16 = 1;
+const END_OF_FRAME: u16 = 1 << 1;
+const FRAME_ERRORS: u16 = 0x97 << 8;
+const DATA: u32 = 1 << 20 | 1 << 25 | EXTENDED;
+/// The end of a frame, whose status is to be reported.
+const LAST: u32 = 1 << 24 | 1 << 27;
+const SEGMENT: u32 = 1 << 26;
+const EXTENDED: u32 = 1 << 29;
+const ADVANCED_DATA: u32 = DATA | 1 << 21;
+const ADVANCED_SEGMENT: u32 = 1 << 31;
+
+struct Descriptors {
+    is_advanced: bool,
+    receive: SharedMemory,
+    send: SharedMemory,
+    /// The offloads that the card remembers.
+    context: Option<TcpOffload>,
+    /// The buffer that continues a frame which was too long for the one before.
+    continued_at: Option<usize>,
+}
+
+fn halt(host: &Host) {
+    host.write(MASK, u32::MAX);
+    host.write(RECEIVE_CONTROL, 0);
+    host.write(SEND_CONTROL, 0);
+}
+
+async fn run(host: &Host, is_advanced: bool) -> Result {
+    halt(host);
+    host.pause(10).await;
+    host.write(CONTROL, host.read(CONTROL) | RESET);
+    // It reads its EEPROM meanwhile.
+    host.pause(25).await;
+    host.wait_for_zero("reset", 1000, (CONTROL, RESET)).await?;
+    halt(host);
+    host.allow_memory_access().await;
+    let ring = |registers, entries: usize| -> Result<_> {
+        let memory = host.allocate(entries * DESCRIPTOR_BYTES)?;
+        host.write_address(registers, memory.device_address());
+        host.write(registers + RING_BYTES, (entries * DESCRIPTOR_BYTES) as u32);
+        host.write(registers + RING_HEAD, 0);
+        host.write(registers + RING_TAIL, 0);
+        Ok(memory)
+    };
+    let descriptors = Descriptors {
+        receive: ring(RECEIVE_RING, RECEIVE_ENTRIES)?,
+        send: ring(SEND_RING, SEND_ENTRIES)?,
+        is_advanced,
+        context: None,
+        continued_at: None,
+    };
+    let own = match is_advanced {
+        true => &IGB_QUEUES[..],
+        false => &[SEND_GAPS, SEND_WRITE_BACK, (THROTTLE, 0)],
+    };
+    let common = [
+        (CONTROL, host.read(CONTROL) & !OVERRIDES | SET_LINK_UP),
+        // With this offload QEMU passes on unfinished checksums, which must not be forwarded.
+        (RECEIVE_CHECKSUMS, 0),
+        (RECEIVE_CONTROL, RECEIVE_ALL),
+        (SEND_CONTROL, SEND_PADDED),
+        (UNMASK, WANTED_CAUSES),
+    ];
+    for (register, value) in own.iter().chain(&common) {
+        host.write(*register, *value);
+    }
+    // A queue ignores its tail until it is on.
+    let is_on = || !is_advanced || host.read(IGB_QUEUES[1].0) & QUEUE_ON != 0;
+    host.wait_for("receive queue", 100, is_on).await?;
+    if host.read(STATUS) & LINK_UP == 0 {
+        host.write(PHY, PHY_NEGOTIATE);
+    }
+    host.offer_card(
+        Box::new(descriptors),
+        host.read(ADDRESS),
+        host.read(ADDRESS + 4),
+    )?;
+    while !host.is_powering_off.get() {
+        host.write(CAUSES, u32::MAX);
+        host.is_link_up.set(host.read(STATUS) & LINK_UP != 0);
+        host.turn().await;
+    }
+    Ok(())
+}
+
+impl Descriptors {
+    fn write(&self, at: &mut usize, first: u64, command: u32, options: u32) {
+        let place = *at % SEND_ENTRIES * DESCRIPTOR_BYTES;
+        self.send.write_u64(place, first);
+        self.send
+            .write_u64(place + 8, u64::from(options) << 32 | u64::from(command));
+        *at += 1;
+    }
+
+    /// 7.2.10.
+    fn write_context(&self, at: &mut usize, it: TcpOffload, bytes: usize) {
+        if self.is_advanced {
+            let kind = EXTENDED | 2 << 20 | 1 << 11 | u32::from(!it.is_ipv6) << 10;
+            let sizes = (it.payload - it.tcp) << 8 | it.segment_bytes << 16;
+            return self.write(at, (it.ip << 9 | (it.tcp - it.ip)).into(), kind, sizes);
+        }
+        let ip_end = if it.is_ipv6 { 0 } else { it.tcp - 1 };
+        let ip = it.ip | (it.ip + 10) << 8 | ip_end << 16;
+        let places = u64::from(it.tcp | (it.tcp + 16) << 8) << 32 | u64::from(ip);
+        let protocols = EXTENDED | 1 << 24 | u32::from(!it.is_ipv6) << 25;
+        match it.segment_bytes {
+            0 => self.write(at, places, protocols, 0),
+            size => {
+                let command = protocols | SEGMENT | (bytes as u32 - it.payload);
+                self.write(at, places, command, it.payload << 8 | size << 16);
+            }
+        }
+    }
+}
+
+impl Rings for Descriptors {
+    fn add_buffer(&self, at: usize, address: u64) {
+        let place = at % RECEIVE_ENTRIES * DESCRIPTOR_BYTES;
+        self.receive.write_u64(place, address);
+        self.receive.write_u64(place + 8, 0);
+    }
+
+    fn publish_buffers(&self, host: &Host, end: usize) {
+        host.write(RECEIVE_RING + RING_TAIL, (end % RECEIVE_ENTRIES) as u32);
+    }
+
+    fn received(&mut self, at: usize) -> Result<Option<usize>> {
+        let place = at % RECEIVE_ENTRIES * DESCRIPTOR_BYTES;
+        let (status_at, length_at) = if self.is_advanced { (8, 12) } else { (12, 8) };
+        let status = self.receive.acquire_u16(place + status_at);
+        if status & DONE == 0 {
+            return Ok(None);
+        }
+        if status & END_OF_FRAME == 0 {
+            self.continued_at = Some(at + 1);
+        }
+        let errors = match self.is_advanced {
+            true => self.receive.read_u16(place + 10) >> 15,
+            false => status & FRAME_ERRORS,
+        };
+        let is_whole = errors == 0 && self.continued_at < Some(at);
+        Ok(Some(if is_whole {
+            self.receive.read_u16(place + length_at).into()
+        } else {
+            0
+        }))
+    }
+
+    fn add_frame(
+        &mut self,
+        mut at: usize,
+        (address, bytes): (u64, usize),
+        tcp: Option<TcpOffload>,
+    ) -> usize {
+        let (mut command, segment) = match self.is_advanced {
+            true => (ADVANCED_DATA, ADVANCED_SEGMENT),
+            false => (DATA, SEGMENT),
+        };
+        let (mut options, mut payload) = (0, bytes as u32);
+        if let Some(tcp) = tcp {
+            let is_cut = tcp.segment_bytes > 0;
+            if self.context.replace(tcp) != Some(tcp) || is_cut {
+                self.write_context(&mut at, tcp, bytes);
+            }
+            if is_cut {
+                (command, payload) = (command | segment, payload - tcp.payload);
+            }
+            // The checksums of TCP and of IPv4.
+            options = 1 << 9 | u32::from(is_cut && !tcp.is_ipv6) << 8;
+        }
+        options |= if self.is_advanced { payload << 14 } else { 0 };
+        for start in (0..bytes).step_by(PIECE_BYTES) {
+            let size = match bytes - start {
+                left @ ..=PIECE_BYTES => left as u32 | LAST,
+                _ => PIECE_BYTES as u32,
+            };
+            self.write(&mut at, address + start as u64, command | size, options);
+        }
+        at
+    }
+
+    fn publish_frames(&self, host: &Host, end: usize) {
+        host.write(SEND_RING + RING_TAIL, (end % SEND_ENTRIES) as u32);
+    }
+
+    fn is_sent(&mut self, end: usize) -> Result<bool> {
+        let place = (end - 1) % SEND_ENTRIES * DESCRIPTOR_BYTES;
+        Ok(self.send.acquire_u16(place + 12) & DONE != 0)
+    }
+}

@@ -1,0 +1,364 @@
+//! NVMe controllers (NVM Express 1.4); each namespace is a disk.
+//!
+//! There is one pair of I/O queues, because one core, that of the control loop, submits all
+//! requests. Invariant: the disks' slots together are fewer than its entries, so it is never full.
+
+use crate::controller::disk::{ANSWER_MILLIS, Command, Geometry, Pieces, Requests};
+use crate::controller::{ControllerKind, Error, Host, PAGE_BYTES, Result, invalid, printable};
+use alloc::boxed::Box;
+use alloc::rc::Rc;
+use alloc::vec::Vec;
+use rayos_base::disk::DiskOperation;
+use rayos_base::limits::{BLOCK_REQUEST_BYTES_MAX, BLOCK_REQUESTS_MAX, DISKS_MAX};
+use rayos_base::time::{Duration, Instant};
+use rayos_platform::memory::SharedMemory;
+
+pub const KIND: ControllerKind = ControllerKind {
+    name: "nvme",
+    drives: |it| (it.class, it.subclass, it.interface) == (1, 8, 2),
+    bars: &[0],
+    uses_message_table: true,
+    run: |host| Box::pin(run(host)),
+    halt: |host| host.write(CONFIGURATION, 0),
+};
+
+const CAPABILITIES: usize = 0x00;
+const CONFIGURATION: usize = 0x14;
+/// With pages of 4 KiB, and entries of 64 and 16 bytes.
+const ENABLED: u32 = 1 | 6 << 16 | 4 << 20;
+const SHUT_DOWN: u32 = 1 << 14;
+const STATUS: usize = 0x1c;
+const READY: u32 = 1;
+const ADMIN_SIZES: usize = 0x24;
+const ADMIN_SUBMISSIONS: usize = 0x28;
+const ADMIN_COMPLETIONS: usize = 0x30;
+const DOORBELLS: usize = 0x1000;
+
+const CREATE_SUBMISSIONS: u8 = 0x01;
+const GET_LOG_PAGE: u8 = 0x02;
+const CREATE_COMPLETIONS: u8 = 0x05;
+const IDENTIFY: u8 = 0x06;
+const SET_FEATURES: u8 = 0x09;
+
+const HEALTH_EVERY: Duration = Duration::from_secs(10);
+const ADMIN_ENTRIES: usize = 32;
+const ENTRIES_MAX: usize = 256;
+/// The addresses of the pages of the largest command.
+const LIST_BYTES: usize = BLOCK_REQUEST_BYTES_MAX / PAGE_BYTES * 8;
+const _: () = assert!(PAGE_BYTES.is_multiple_of(LIST_BYTES));
+
+#[derive(Default)]
+struct Submission {
+    opcode: u8,
+    id: u16,
+    namespace: u32,
+    data: [u64; 2],
+    /// Words 10 and 11, and word 12.
+    argument: u64,
+    count: u32,
+}
+
+/// A submission queue with its completion queue.
+struct Queues<'a> {
+    host: &'a Host,
+    submissions: SharedMemory,
+    completions: SharedMemory,
+    entries: usize,
+    doorbells: [usize; 2],
+    /// Submitted and completed commands, and how many of them the device was told about.
+    counts: [usize; 2],
+    rung: [usize; 2],
+}
+
+struct Namespace {
+    id: u32,
+    disk: Rc<Requests>,
+    lists: SharedMemory,
+}
+
+/// Reads the SMART / Health Information log (5.14.1.2) now and then, without holding up requests.
+struct HealthLog {
+    page: SharedMemory,
+    /// `None` while the controller has the command, and for ever if it has refused it.
+    due: Option<Instant>,
+}
+
+impl HealthLog {
+    fn step(&mut self, admin: &mut Queues<'_>) {
+        let host = admin.host;
+        if self.due.take_if(|due| *due <= host.now.get()).is_some() {
+            admin.submit(&Submission {
+                opcode: GET_LOG_PAGE,
+                namespace: u32::MAX,
+                data: [self.page.device_address(), 0],
+                // Log 2, 128 words.
+                argument: 127 << 16 | 2,
+                ..Submission::default()
+            });
+            admin.ring();
+        } else if self.due.is_none()
+            && let Some((_, status)) = admin.take_completion()
+        {
+            admin.ring();
+            let (is_critical, used) = (self.page.read_u8(0) != 0, self.page.read_u8(5));
+            let wear = if is_critical { 100 } else { used };
+            host.wear_percent.set((status == 0).then_some(wear));
+            self.due = (status == 0).then(|| host.now.get() + HEALTH_EVERY);
+        }
+    }
+}
+
+async fn run(host: &Host) -> Result {
+    let (low, high) = (host.read(CAPABILITIES), host.read(CAPABILITIES + 4));
+    if high & 1 << 5 == 0 || high >> 16 & 15 != 0 {
+        return Err(Error::Lacks("the NVM command set with pages of 4 KiB"));
+    }
+    let entries = ((low & 0xffff) as usize + 1).min(ENTRIES_MAX);
+    let (stride, patience) = (4 << (high & 15), 500 * (u64::from(low >> 24) + 1));
+    if entries < 2 {
+        return invalid("queue size", entries as u64);
+    }
+    if DOORBELLS + 4 * stride > host.bars[0].bytes() {
+        return invalid("doorbell stride", stride as u64);
+    }
+    host.write(CONFIGURATION, 0);
+    host.wait_for_zero("reset", patience, (STATUS, READY))
+        .await?;
+    host.allow_memory_access().await;
+
+    let mut admin = Queues::new(host, ADMIN_ENTRIES, [0, stride])?;
+    host.write(ADMIN_SIZES, (ADMIN_ENTRIES as u32 - 1) * 0x1_0001);
+    host.write_address(ADMIN_SUBMISSIONS, admin.submissions.device_address());
+    host.write_address(ADMIN_COMPLETIONS, admin.completions.device_address());
+    host.write(CONFIGURATION, ENABLED);
+    host.wait_for("start", patience, || host.read(STATUS) & READY != 0)
+        .await?;
+
+    let mut io = Queues::new(host, entries, [2 * stride, 3 * stride])?;
+    // One pair of queues: number 1, contiguous, with interrupts (5.21.1.7, 5.3, 5.4).
+    let queue = (entries as u64 - 1) << 16 | 1;
+    for (opcode, address, argument) in [
+        (SET_FEATURES, 0, 7),
+        (
+            CREATE_COMPLETIONS,
+            io.completions.device_address(),
+            queue | 3 << 32,
+        ),
+        (
+            CREATE_SUBMISSIONS,
+            io.submissions.device_address(),
+            queue | 0x1_0001 << 32,
+        ),
+    ] {
+        admin.ask(opcode, 0, address, argument).await?;
+    }
+    let namespaces = find_namespaces(&mut admin, entries - 1).await?;
+    let mut health = HealthLog {
+        page: host.allocate(PAGE_BYTES)?,
+        due: Some(Instant::ZERO),
+    };
+    host.is_started.set(true);
+
+    let mut pieces = Pieces::new();
+    while !host.is_powering_off.get() {
+        io.serve(&namespaces, &mut pieces)?;
+        health.step(&mut admin);
+        host.turn().await;
+    }
+    host.write(CONFIGURATION, ENABLED | SHUT_DOWN);
+    host.wait_for("shutdown", patience, || host.read(STATUS) >> 2 & 3 == 2)
+        .await
+}
+
+/// 5.15.2.
+async fn find_namespaces(admin: &mut Queues<'_>, slots: usize) -> Result<Vec<Namespace>> {
+    let host = admin.host;
+    let page = host.allocate(PAGE_BYTES)?;
+    let text = |range: core::ops::Range<usize>| printable(range.map(|at| page.read_u8(at)));
+    admin.ask(IDENTIFY, 0, page.device_address(), 1).await?;
+    let (model, count) = (text(24..64), page.read_u32(516));
+    let common = Geometry {
+        serial: text(4..24),
+        has_write_cache: page.read_u8(525) & 1 != 0,
+        can_discard: page.read_u16(520) & 1 << 2 != 0,
+        can_write_zeroes: page.read_u16(520) & 1 << 3 != 0,
+        command_bytes_max: match page.read_u8(77) {
+            shift @ 1..16 => BLOCK_REQUEST_BYTES_MAX.min(PAGE_BYTES << shift),
+            _ => BLOCK_REQUEST_BYTES_MAX,
+        },
+        needs_whole_pages: true,
+        ..Geometry::default()
+    };
+    // Controllers of version 1.0 cannot list their namespaces, and have one.
+    let mut ids = Vec::from([1]);
+    if count != 1 {
+        admin.ask(IDENTIFY, 0, page.device_address(), 2).await?;
+        let listed = (0..DISKS_MAX.min(slots)).map(|index| page.read_u32(4 * index));
+        ids = listed.take_while(|id| *id != 0).collect();
+    }
+    if let Some(pair) = ids.windows(2).find(|pair| pair[0] >= pair[1]) {
+        return invalid("namespace out of order", pair[1]);
+    }
+    let mut namespaces = Vec::new();
+    for &id in &ids {
+        admin.ask(IDENTIFY, id, page.device_address(), 0).await?;
+        let unit = host.unit(&[id]);
+        unit.describe("NVMe namespace", model.clone());
+        let format = page.read_u32(128 + 4 * usize::from(page.read_u8(26) & 15));
+        let (metadata_bytes, shift) = (format as u16, (format >> 16) as u8);
+        if metadata_bytes != 0 || !(9..=12).contains(&shift) {
+            host.on_unit_error(
+                &unit,
+                Error::Lacks("blocks of up to 4 KiB without metadata"),
+            );
+            continue;
+        }
+        let geometry = Geometry {
+            blocks: page.read_u64(0),
+            block_bytes: 1 << shift,
+            is_read_only: page.read_u8(99) & 1 != 0,
+            slots: (slots / ids.len()).min(BLOCK_REQUESTS_MAX),
+            ..common.clone()
+        };
+        let lists = host.allocate(geometry.slots * LIST_BYTES)?;
+        let disk = host.offer_disk(&unit, geometry)?;
+        namespaces.push(Namespace { id, disk, lists });
+    }
+    Ok(namespaces)
+}
+
+impl<'a> Queues<'a> {
+    fn new(host: &'a Host, entries: usize, doorbells: [usize; 2]) -> Result<Self> {
+        Ok(Self {
+            host,
+            submissions: host.allocate(entries * 64)?,
+            completions: host.allocate(entries * 16)?,
+            entries,
+            doorbells,
+            counts: [0; 2],
+            rung: [0; 2],
+        })
+    }
+
+    fn submit(&mut self, it: &Submission) {
+        let (memory, at) = (&self.submissions, self.counts[0] % self.entries * 64);
+        memory.write_u32(at, u32::from(it.id) << 16 | u32::from(it.opcode));
+        memory.write_u32(at + 4, it.namespace);
+        memory.write_u64(at + 24, it.data[0]);
+        memory.write_u64(at + 32, it.data[1]);
+        memory.write_u64(at + 40, it.argument);
+        memory.write_u32(at + 48, it.count);
+        self.counts[0] += 1;
+    }
+
+    /// The identifier and the status of the next completed command.
+    fn take_completion(&mut self) -> Option<(u16, u16)> {
+        let (round, at) = (
+            self.counts[1] / self.entries,
+            self.counts[1] % self.entries * 16,
+        );
+        let status = self.completions.acquire_u16(at + 14);
+        (usize::from(status & 1) != round & 1).then(|| {
+            self.counts[1] += 1;
+            (self.completions.read_u16(at + 12), status >> 1)
+        })
+    }
+
+    fn ring(&mut self) {
+        for side in 0..2 {
+            let count = self.counts[side];
+            if core::mem::replace(&mut self.rung[side], count) != count {
+                self.host.write(
+                    DOORBELLS + self.doorbells[side],
+                    (count % self.entries) as u32,
+                );
+            }
+        }
+    }
+
+    /// Runs an admin command.
+    async fn ask(&mut self, opcode: u8, namespace: u32, address: u64, argument: u64) -> Result {
+        let (host, id) = (self.host, self.counts[0] as u16);
+        self.submit(&Submission {
+            opcode,
+            id,
+            namespace,
+            data: [address, 0],
+            argument,
+            count: 0,
+        });
+        self.ring();
+        let mut answer = (0, 0);
+        let is_answered = || self.take_completion().map(|it| answer = it).is_some();
+        host.wait_for("admin command", ANSWER_MILLIS, is_answered)
+            .await?;
+        self.ring();
+        match answer {
+            (other, _) if other != id => invalid("completed command", other),
+            (_, 0) => Ok(()),
+            (_, status) => invalid("admin command status", status),
+        }
+    }
+
+    fn serve(&mut self, namespaces: &[Namespace], pieces: &mut Pieces) -> Result {
+        while let Some((id, status)) = self.take_completion() {
+            let [index, slot] = id.to_be_bytes().map(usize::from);
+            let Some(namespace) = namespaces.get(index) else {
+                return invalid("completed command", id);
+            };
+            namespace.disk.complete(slot, status == 0)?;
+        }
+        let now = self.host.now.get();
+        for (index, namespace) in namespaces.iter().enumerate() {
+            namespace.disk.check_age(now)?;
+            while let Some(command) = namespace.disk.take(now, pieces) {
+                self.submit(&Submission {
+                    id: (index << 8 | command.slot) as u16,
+                    namespace: namespace.id,
+                    ..namespace.encode(command, pieces)
+                });
+            }
+        }
+        self.ring();
+        Ok(())
+    }
+}
+
+impl Namespace {
+    /// 4.3 and 6.
+    fn encode(&self, command: Command, pieces: &Pieces) -> Submission {
+        let at = command.slot * LIST_BYTES;
+        let list = self.lists.device_address() + at as u64;
+        let opcode = match command.operation {
+            DiskOperation::Flush => return Submission::default(),
+            DiskOperation::Write => 0x01,
+            DiskOperation::Read => 0x02,
+            DiskOperation::WriteZeroes => 0x08,
+            DiskOperation::Discard => {
+                self.lists.write_u64(at, u64::from(command.blocks) << 32);
+                self.lists.write_u64(at + 8, command.block);
+                return Submission {
+                    opcode: 0x09,
+                    data: [list, 0],
+                    argument: 4 << 32,
+                    ..Submission::default()
+                };
+            }
+        };
+        let pages =
+            |&(start, bytes): &(u64, u32)| (start..start + u64::from(bytes)).step_by(PAGE_BYTES);
+        let mut pages = pieces.iter().flat_map(pages);
+        let mut data = [pages.next().unwrap_or(0), 0];
+        for (index, page) in pages.enumerate() {
+            self.lists.write_u64(at + 8 * index, page);
+            data[1] = if index == 0 { page } else { list };
+        }
+        Submission {
+            opcode,
+            data,
+            argument: command.block,
+            count: command.blocks - 1,
+            ..Submission::default()
+        }
+    }
+}

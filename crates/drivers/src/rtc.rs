@@ -1,0 +1,166 @@
+//! The real-time clock of a PC (MC146818), read once at boot.
+//!
+//! It is taken to show UTC, as QEMU and Linux set it.
+
+use rayos_base::wall_time::{Calendar, WallTime};
+#[cfg(target_os = "none")]
+use rayos_platform::arch::port;
+
+const HOURS: u8 = 0x04;
+/// Seconds, minutes, hours, day, month, year.
+const TIME: [u8; 6] = [0x00, 0x02, HOURS, 0x07, 0x08, 0x09];
+const STATUS_A: u8 = 0x0a;
+const STATUS_B: u8 = 0x0b;
+const UPDATING: u8 = 1 << 7;
+const IS_24_HOURS: u8 = 1 << 1;
+const IS_BINARY: u8 = 1 << 2;
+const IS_AFTERNOON: u8 = 1 << 7;
+/// An update takes 2 ms, and a read of a register a microsecond or more.
+const UPDATE_READS_MAX: usize = 10_000;
+const ATTEMPTS_MAX: usize = 4;
+/// For a machine whose tables name no register for the century.
+const CENTURY: u16 = 20;
+
+/// The time that this machine's clock shows.
+#[cfg(target_os = "none")]
+pub fn read_own(century: Option<u8>) -> Option<WallTime> {
+    const REGISTER: u16 = 0x70;
+    const DATA: u16 = 0x71;
+    read(century, &mut |register| {
+        port::write_u8(REGISTER, register);
+        port::read_u8(DATA)
+    })
+}
+
+/// The time that the clock shows; `None` when there is no clock, or one that was never set.
+///
+/// `century` is the register that the ACPI tables name for it.
+pub fn read(century: Option<u8>, register: &mut dyn FnMut(u8) -> u8) -> Option<WallTime> {
+    let mut before = None;
+    for _ in 0..ATTEMPTS_MAX {
+        let fields = read_fields(century, register)?;
+        // An update between two registers would mix two times.
+        if before == Some(fields) {
+            return decode(&fields, register(STATUS_B));
+        }
+        before = Some(fields);
+    }
+    None
+}
+
+/// The fields of `TIME`, and the century behind them.
+fn read_fields(century: Option<u8>, register: &mut dyn FnMut(u8) -> u8) -> Option<[u8; 7]> {
+    (0..UPDATE_READS_MAX).find(|_| register(STATUS_A) & UPDATING == 0)?;
+    let mut fields = [0; 7];
+    for (field, index) in fields.iter_mut().zip(TIME.into_iter().chain(century)) {
+        *field = register(index);
+    }
+    Some(fields)
+}
+
+fn decode(fields: &[u8; 7], format: u8) -> Option<WallTime> {
+    let number = |byte: u8| match format & IS_BINARY {
+        0 if byte >> 4 > 9 || byte & 0xf > 9 => None,
+        0 => Some(10 * (byte >> 4) + (byte & 0xf)),
+        _ => Some(byte),
+    };
+    let [second, minute, hours, day, month, year, century] = *fields;
+    let hour = match format & IS_24_HOURS {
+        0 => number(hours & !IS_AFTERNOON)? % 12 + if hours & IS_AFTERNOON != 0 { 12 } else { 0 },
+        _ => number(hours)?,
+    };
+    let century = number(century)
+        .filter(|century| *century != 0)
+        .map_or(CENTURY, u16::from);
+    let time = WallTime::from_calendar(&Calendar {
+        year: century
+            .checked_mul(100)?
+            .checked_add(number(year)?.into())?,
+        month: number(month)?,
+        day: number(day)?,
+        hour,
+        minute: number(minute)?,
+        second: number(second)?,
+    });
+    time.filter(|time| *time >= WallTime::EARLIEST)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Registers of a clock: what `TIME` names, the format, the century at 0x32.
+    fn read_from(time: [u8; 6], format: u8, century: u8) -> Option<std::string::String> {
+        let read = read(Some(0x32), &mut |register| match register {
+            STATUS_A => 0x26,
+            STATUS_B => format,
+            0x32 => century,
+            _ => time[TIME.iter().position(|index| *index == register).unwrap()],
+        });
+        read.map(|time| std::format!("{time}"))
+    }
+
+    #[test]
+    fn every_format_is_read() {
+        let expected = Some("2026-12-18T16:27:30Z".into());
+        let cases = [
+            (IS_24_HOURS, [0x30, 0x27, 0x16, 0x18, 0x12, 0x26], 0x20),
+            (0, [0x30, 0x27, 0x84, 0x18, 0x12, 0x26], 0x20),
+            (IS_24_HOURS | IS_BINARY, [30, 27, 16, 18, 12, 26], 20),
+            (IS_BINARY, [30, 27, 0x84, 18, 12, 26], 20),
+            // Nobody keeps the century.
+            (IS_24_HOURS, [0x30, 0x27, 0x16, 0x18, 0x12, 0x26], 0),
+        ];
+        for (format, time, century) in cases {
+            assert_eq!(read_from(time, format, century), expected, "{format:#x}");
+        }
+        let midnight = read_from([0, 0, 0x12, 0x18, 0x12, 0x26], 0, 0x20);
+        assert_eq!(midnight.as_deref(), Some("2026-12-18T00:00:00Z"));
+    }
+
+    #[test]
+    fn a_clock_that_was_never_set_or_is_not_there_shows_no_time() {
+        let unset = [
+            [0, 0, 0, 1, 1, 0],
+            [0x30, 0x27, 0x16, 0x18, 0x12, 0x99],
+            [0xab; 6],
+        ];
+        for (time, century) in unset.into_iter().zip([0x20, 0x19, 0x20]) {
+            assert_eq!(read_from(time, IS_24_HOURS, century), None, "{time:x?}");
+        }
+        assert_eq!(read(None, &mut |_| 0xff), None);
+    }
+
+    #[test]
+    fn a_time_that_changes_while_it_is_read_is_read_again() {
+        let mut reads = 0;
+        let time = read(None, &mut |register| {
+            reads += 1;
+            match register {
+                // An update has begun at the first look.
+                STATUS_A => {
+                    if reads == 1 {
+                        UPDATING
+                    } else {
+                        0
+                    }
+                }
+                STATUS_B => IS_24_HOURS | IS_BINARY,
+                // It is done between the seconds and the minutes: 16:59:59 becomes 17:00:00.
+                0x00 => {
+                    if reads < 4 {
+                        59
+                    } else {
+                        0
+                    }
+                }
+                0x02 => 0,
+                HOURS => 17,
+                0x07 => 18,
+                0x08 => 12,
+                _ => 26,
+            }
+        });
+        assert_eq!(std::format!("{}", time.unwrap()), "2026-12-18T17:00:00Z");
+    }
+}

@@ -1,0 +1,304 @@
+//! The serial line COM1: bytes both ways, moved by its interrupt.
+//!
+//! Limits: `SERIAL_RECEIVE_BYTES` and `SERIAL_TRANSMIT_BYTES` wait on this side.
+//! Invariants: a full queue leaves received bytes in the device and the other end is told to
+//! stop, so nothing is lost on a line with flow control; where something is, the reader finds
+//! `LOST`. What is written beyond the space is refused: nothing here waits for the other end.
+
+use crate::serial_flow::Flow;
+use rayos_base::console::{Console, ConsoleView, LOST};
+use rayos_base::fixed::Queue;
+use rayos_base::late::Late;
+use rayos_base::limits::{SERIAL_RECEIVE_BYTES, SERIAL_TRANSMIT_BYTES};
+use rayos_base::metric::Usage;
+use rayos_base::sync::IrqLock;
+use rayos_base::time::Instant;
+use rayos_platform::arch::{clock, port, uart};
+use uart_16550::spec::registers::{IER, LSR};
+use uart_16550::{BaudRate, Config};
+
+/// Rounds of one interrupt; a device that wants more is left to the next.
+const ROUNDS_MAX: usize = 64;
+
+const DATA: u16 = 0x3f8;
+const MODEM_CONTROL: u16 = DATA + 4;
+const STATUS: u16 = DATA + 5;
+/// Data terminal ready, and OUT2, which connects the device to its interrupt.
+const PRESENT: u8 = 0b1001;
+const REQUEST_TO_SEND: u8 = 0b0010;
+const RECEIVE_INTERRUPTS: IER = IER::DATA_READY.union(IER::RECEIVER_LINE_STATUS);
+
+/// The line's interrupt on every PC.
+pub const IRQ: u8 = 4;
+
+struct Line {
+    uart: uart::Uart,
+    received: Queue<u8, SERIAL_RECEIVE_BYTES>,
+    /// When the oldest of them came, and the first of those that were read.
+    arrived: Option<Instant>,
+    read: Option<Instant>,
+    to_send: Queue<u8, SERIAL_TRANSMIT_BYTES>,
+    flow: Flow,
+    /// XON or XOFF, which goes out before everything that waits.
+    urgent: Option<u8>,
+    /// No room is left: received bytes stay in the device, and it is silent about them.
+    is_full: bool,
+    /// Bytes were lost behind those that the device still holds.
+    has_overrun: bool,
+    /// The device tells when it can take more.
+    is_telling: bool,
+    view: ConsoleView,
+}
+
+static LINE: IrqLock<Late<Line>> = IrqLock::new(Late::new());
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum SerialError {
+    Absent,
+    AlreadyStarted,
+}
+
+impl SerialError {
+    pub const fn reason(self) -> &'static str {
+        match self {
+            Self::Absent => "no 16550 found at port 0x3f8",
+            Self::AlreadyStarted => "it was started before",
+        }
+    }
+}
+
+/// Sets the line to 115200 8N1; its interrupts stay off until `enable_interrupts`.
+pub fn start() -> Result<(), SerialError> {
+    let mut uart = uart::take_com1().ok_or(SerialError::AlreadyStarted)?;
+    let config = Config {
+        baud_rate: BaudRate::Baud115200,
+        ..Config::DEFAULT
+    };
+    uart.init(config).map_err(|_| SerialError::Absent)?;
+    LINE.with(|line| {
+        line.set(Line {
+            uart,
+            received: Queue::new(),
+            arrived: None,
+            read: None,
+            to_send: Queue::new(),
+            flow: Flow::default(),
+            urgent: None,
+            is_full: false,
+            has_overrun: false,
+            is_telling: false,
+            view: ConsoleView {
+                name: "serial",
+                ..ConsoleView::default()
+            },
+        });
+    });
+    Ok(())
+}
+
+/// Lets the device interrupt when bytes have come, and sends what has waited.
+pub fn enable_interrupts() {
+    with(|line| {
+        line.uart.enable_interrupts(RECEIVE_INTERRUPTS);
+        line.exchange();
+    });
+}
+
+/// The interrupt handler: moves bytes between the device and the queues.
+pub fn on_interrupt() {
+    with(Line::exchange);
+}
+
+fn with<R>(body: impl FnOnce(&mut Line) -> R) -> Option<R> {
+    LINE.with(|line| line.as_mut().map(body))
+}
+
+impl Line {
+    /// Until the device has no more to say: its interrupt is an edge, which does not
+    /// come again for what has come while the handler ran.
+    fn exchange(&mut self) {
+        for _ in 0..ROUNDS_MAX {
+            self.receive();
+            self.send();
+            if !self.uart.isr().has_pending_interrupt() {
+                return;
+            }
+        }
+    }
+
+    fn receive(&mut self) {
+        while self.received.space() > 0 {
+            // Read before the byte that these flags are about.
+            let status = self.uart.lsr();
+            self.has_overrun |= status.contains(LSR::OVERRUN_ERROR);
+            let Ok(byte) = self.uart.try_receive_byte() else {
+                self.maybe_mark_overrun();
+                break;
+            };
+            self.view.received_bytes += 1;
+            let is_break = status.contains(LSR::BREAK_INTERRUPT);
+            let is_garbled = status.intersects(LSR::PARITY_ERROR | LSR::FRAMING_ERROR);
+            self.view.line_errors += u64::from(is_break || is_garbled);
+            if !is_break {
+                self.keep(if is_garbled { LOST } else { byte });
+            }
+        }
+        self.control_flow();
+    }
+
+    /// The device is empty: what it had no room for came here.
+    fn maybe_mark_overrun(&mut self) {
+        if core::mem::take(&mut self.has_overrun) {
+            self.view.receive_dropped_bytes += 1;
+            self.flow.on_overrun();
+            self.keep(LOST);
+        }
+    }
+
+    fn keep(&mut self, byte: u8) {
+        self.arrived.get_or_insert_with(clock::now);
+        let kept = self.received.push(byte);
+        invariant!(kept.is_ok(), "a byte was taken without a place for it");
+    }
+
+    fn control_flow(&mut self) {
+        let is_full = self.received.space() == 0;
+        if is_full != self.is_full {
+            match is_full {
+                true => self.uart.disable_interrupts(RECEIVE_INTERRUPTS),
+                false => self.uart.enable_interrupts(RECEIVE_INTERRUPTS),
+            }
+            self.is_full = is_full;
+        }
+        if let Some(signal) = self.flow.on_waiting(self.received.len()) {
+            let ready = if signal.is_ready { REQUEST_TO_SEND } else { 0 };
+            port::write_u8(MODEM_CONTROL, PRESENT | ready);
+            self.urgent = signal.byte.or(self.urgent);
+        }
+    }
+
+    fn send(&mut self) {
+        self.urgent
+            .take_if(|byte| self.uart.try_send_byte(*byte).is_ok());
+        while !self.to_send.is_empty() {
+            let count = self.uart.send_bytes(self.to_send.oldest());
+            if count == 0 {
+                break;
+            }
+            self.to_send.skip(count);
+            self.view.sent_bytes += count as u64;
+        }
+        let is_telling = !self.to_send.is_empty() || self.urgent.is_some();
+        if is_telling != self.is_telling {
+            match is_telling {
+                true => self.uart.enable_interrupts(IER::THR_EMPTY),
+                false => self.uart.disable_interrupts(IER::THR_EMPTY),
+            }
+            self.is_telling = is_telling;
+        }
+    }
+}
+
+pub fn visit_usages(visit: &mut dyn FnMut(&Usage)) {
+    let usages = with(|line| {
+        let received = line.received.level("SERIAL_RECEIVE_BYTES");
+        [
+            received.refused(line.view.receive_dropped_bytes),
+            line.to_send.level("SERIAL_TRANSMIT_BYTES"),
+        ]
+    });
+    usages.iter().flatten().for_each(visit);
+}
+
+/// The line as a console; any number of these mean the same line.
+pub struct SerialConsole;
+
+impl Console for SerialConsole {
+    fn name(&self) -> &'static str {
+        "serial"
+    }
+
+    fn read(&mut self, buffer: &mut [u8]) -> usize {
+        with(|line| {
+            let mut count = 0;
+            // A byte is taken out only when there is a place for it.
+            while let Some(place) = buffer.get_mut(count)
+                && let Some(byte) = line.received.pop()
+            {
+                *place = byte;
+                count += 1;
+            }
+            if count > 0 {
+                let arrived = line.arrived.take();
+                line.read = line.read.or(arrived);
+            }
+            if count > 0 && line.flow.is_stopped() {
+                // What waited in the device moves up, and the other end may go on.
+                line.exchange();
+            }
+            count
+        })
+        .unwrap_or(0)
+    }
+
+    fn take_arrival(&mut self) -> Option<Instant> {
+        with(|line| line.read.take()).flatten()
+    }
+
+    fn write_space(&self) -> usize {
+        with(|line| line.to_send.space()).unwrap_or(0)
+    }
+
+    fn write(&mut self, bytes: &[u8]) -> usize {
+        with(|line| {
+            let count = line.to_send.push_some(bytes);
+            line.send();
+            count
+        })
+        .unwrap_or(0)
+    }
+
+    fn is_drained(&self) -> bool {
+        with(|line| line.to_send.is_empty()).unwrap_or(true)
+    }
+
+    fn columns(&self) -> Option<u16> {
+        None
+    }
+
+    fn view(&self) -> ConsoleView {
+        with(|line| line.view).unwrap_or_default()
+    }
+}
+
+/// Sends what has waited, without interrupts and no longer than the line takes for
+/// a full queue: for a machine that is about to go off.
+pub fn flush() {
+    for _ in 0..SERIAL_TRANSMIT_BYTES * 100 {
+        let is_empty = with(|line| {
+            line.send();
+            line.to_send.is_empty()
+        });
+        if is_empty.unwrap_or(true) {
+            break;
+        }
+        core::hint::spin_loop();
+    }
+    wait_until_sent();
+}
+
+/// Waits a bounded time until the last byte has left the device: a reset loses what has not.
+pub fn wait_until_sent() {
+    const ALL_SENT: u8 = 1 << 6;
+    let _ = (0..1_000_000).any(|_| port::read_u8(STATUS) & ALL_SENT != 0);
+}
+
+/// Writes past queue and lock, waiting for the device: for a kernel that fails.
+pub fn write_in_emergency(bytes: &[u8]) {
+    const CAN_TAKE: u8 = 1 << 5;
+    for &byte in bytes {
+        // A dead line does not keep the kernel from failing.
+        let _ = (0..1_000_000).any(|_| port::read_u8(STATUS) & CAN_TAKE != 0);
+        port::write_u8(DATA, byte);
+    }
+}

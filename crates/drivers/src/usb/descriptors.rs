@@ -1,0 +1,172 @@
+//! Reads and validates what a device says about itself (USB 2.0, 9.6).
+
+use super::device::{Device, Request, Speed};
+use crate::controller::{Error, PAGE_BYTES, Result, invalid, printable};
+use alloc::string::String;
+use alloc::vec;
+use alloc::vec::Vec;
+
+const DEVICE: u8 = 1;
+const CONFIGURATION: u8 = 2;
+const STRING: u8 = 3;
+const INTERFACE: u8 = 4;
+const ENDPOINT: u8 = 5;
+const COMPANION: u8 = 48;
+const ENGLISH: u16 = 0x0409;
+
+pub struct Identity {
+    /// Vendor and product.
+    pub id: (u16, u16),
+    pub product: String,
+    pub serial: String,
+}
+
+pub struct Interface {
+    pub number: u8,
+    /// Class, subclass, protocol.
+    pub class: [u8; 3],
+    is_default: bool,
+    endpoints: Vec<Endpoint>,
+}
+
+#[derive(Clone, Copy)]
+pub struct Endpoint {
+    pub address: u8,
+    /// Type and direction, as the controller numbers them.
+    pub kind: u8,
+    pub packet_bytes: u16,
+    pub interval: u8,
+    pub burst: u8,
+}
+
+impl Endpoint {
+    pub const BULK_OUT: u8 = 2;
+    pub const BULK_IN: u8 = 6;
+    pub const INTERRUPT_IN: u8 = 7;
+}
+
+impl Interface {
+    pub fn endpoint(&self, kind: u8) -> Result<Endpoint> {
+        match self.endpoints.iter().find(|it| it.kind == kind) {
+            None => Err(Error::Lacks("an endpoint that its class requires")),
+            Some(it) if !(1..16).contains(&(it.address & 0x7f)) => {
+                invalid("endpoint address", it.address)
+            }
+            Some(it) if !(1..=1024).contains(&it.packet_bytes) => {
+                invalid("packet size", it.packet_bytes)
+            }
+            Some(it) if it.burst > 15 => invalid("burst size", it.burst),
+            Some(it) => Ok(*it),
+        }
+    }
+}
+
+const fn request(kind: u8, index: u8, language: u16) -> Request {
+    Request([0x80, 6], u16::from_le_bytes([index, kind]), language)
+}
+
+async fn read(device: &Device<'_>, kind: u8, bytes: &mut [u8]) -> Result {
+    device.ask(request(kind, 0, 0), bytes).await?;
+    match bytes[1] == kind {
+        true => Ok(()),
+        false => invalid("descriptor type", bytes[1]),
+    }
+}
+
+pub async fn read_identity(device: &Device<'_>) -> Result<Identity> {
+    let mut bytes = [0; 18];
+    // Only at this speed devices choose their packet size; 8 bytes are one packet of any size.
+    if device.speed == Speed::FULL {
+        read(device, DEVICE, &mut bytes[..8]).await?;
+        match bytes[7] {
+            size @ (8 | 16 | 32 | 64) => device.set_control_packet(size).await?,
+            size => return invalid("packet size", size),
+        }
+    }
+    read(device, DEVICE, &mut bytes).await?;
+    let word = |at: usize| u16::from_le_bytes([bytes[at], bytes[at + 1]]);
+    Ok(Identity {
+        id: (word(8), word(10)),
+        product: read_string(device, bytes[15]).await?,
+        serial: read_string(device, bytes[16]).await?,
+    })
+}
+
+/// Empty if the device has none.
+async fn read_string(device: &Device<'_>, index: u8) -> Result<String> {
+    let mut bytes = [0; 255];
+    if index != 0 {
+        device
+            .maybe_ask(request(STRING, index, ENGLISH), &mut bytes)
+            .await?;
+    }
+    let letters = bytes[..bytes[0].into()].chunks_exact(2).skip(1);
+    Ok(printable(
+        letters.map(|it| if it[1] == 0 { it[0] } else { b'?' }),
+    ))
+}
+
+/// The number of the first configuration, and its interfaces.
+pub async fn read_configuration(device: &Device<'_>) -> Result<(u8, Vec<Interface>)> {
+    let mut head = [0; 9];
+    read(device, CONFIGURATION, &mut head).await?;
+    let total = usize::from(u16::from_le_bytes([head[2], head[3]]));
+    if total < head.len() {
+        return invalid("configuration length", total as u64);
+    }
+    let mut bytes = vec![0; total.min(PAGE_BYTES)];
+    read(device, CONFIGURATION, &mut bytes).await?;
+    Ok((head[5], parse_interfaces(&bytes)?))
+}
+
+/// The interfaces in the descriptors of a configuration, without their alternate settings.
+pub fn parse_interfaces(mut rest: &[u8]) -> Result<Vec<Interface>> {
+    let mut interfaces = Vec::<Interface>::new();
+    // A last descriptor that is cut off is left out.
+    while let Some((one, behind)) = rest
+        .first()
+        .and_then(|it| rest.split_at_checked((*it).into()))
+    {
+        rest = behind;
+        let endpoints = interfaces.last_mut().map(|it| &mut it.endpoints);
+        match (one, endpoints) {
+            (
+                &[
+                    _,
+                    INTERFACE,
+                    number,
+                    setting,
+                    _,
+                    class,
+                    subclass,
+                    protocol,
+                    ..,
+                ],
+                _,
+            ) => interfaces.push(Interface {
+                number,
+                class: [class, subclass, protocol],
+                is_default: setting == 0,
+                endpoints: Vec::new(),
+            }),
+            (&[_, ENDPOINT, address, attributes, low, high, interval, ..], Some(all)) => {
+                all.push(Endpoint {
+                    address,
+                    kind: address >> 7 << 2 | attributes & 3,
+                    packet_bytes: u16::from_le_bytes([low, high & 7]),
+                    interval,
+                    burst: 0,
+                })
+            }
+            (&[_, COMPANION, burst, ..], Some(all)) => {
+                all.last_mut().into_iter().for_each(|it| it.burst = burst)
+            }
+            ([] | [_] | [_, INTERFACE, ..], _) | ([_, ENDPOINT, ..], Some(_)) => {
+                return invalid("descriptor length", one.len() as u64);
+            }
+            _ => {}
+        }
+    }
+    interfaces.retain(|it| it.is_default);
+    Ok(interfaces)
+}

@@ -1,0 +1,373 @@
+//! A USB device in its slot of the controller: contexts, pipes and transfers.
+//!
+//! A pipe has one transfer at a time. Sections are those of xHCI 1.2.
+
+use super::descriptors::Endpoint;
+use super::port::Port;
+use super::xhci::{RING_BYTES, Ring, SUCCESS, Trb};
+use crate::controller::{Error, Host, PAGE_BYTES, Result, invalid, until};
+use core::cell::Cell;
+use rayos_platform::memory::SharedMemory;
+
+// The device's memory: its context, a buffer for its driver, the input context, rings, and a
+// buffer for control transfers.
+pub const BUFFER_AT: usize = 2048;
+const INPUT_AT: usize = PAGE_BYTES;
+const RINGS_AT: usize = 2 * PAGE_BYTES;
+const CONTROL_AT: usize = 3 * PAGE_BYTES;
+
+const NORMAL: u32 = 1 << 10;
+const SETUP: u32 = 2 << 10 | 1 << 6;
+const DATA_IN: u32 = 3 << 10 | 1 << 16;
+const STATUS: u32 = 4 << 10;
+const REPORT: u32 = 1 << 5;
+const ENABLE_SLOT: u32 = 9 << 10;
+const DISABLE_SLOT: u32 = 10 << 10;
+const ADDRESS_DEVICE: u32 = 11 << 10;
+const CONFIGURE: u32 = 12 << 10;
+const EVALUATE: u32 = 13 << 10;
+const RESET_ENDPOINT: u32 = 14 << 10;
+const STOP_ENDPOINT: u32 = 15 << 10;
+const SET_DEQUEUE: u32 = 16 << 10;
+
+const STALL: u8 = 6;
+const NO_SLOTS: u8 = 9;
+const SHORT: u8 = 13;
+/// USB 2.0, 9.2.6.1.
+const CONTROL_MILLIS: u64 = 5000;
+
+/// As the controller numbers them; everything above `HIGH` is USB 3.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Speed(pub u32);
+
+impl Speed {
+    pub const FULL: Self = Self(1);
+    pub const LOW: Self = Self(2);
+    pub const HIGH: Self = Self(3);
+}
+
+/// A control request: its type and number, value, and index (USB 2.0, 9.3).
+#[derive(Clone, Copy)]
+pub struct Request(pub [u8; 2], pub u16, pub u16);
+
+pub struct Pipe {
+    ring: Ring,
+    /// Of its context (4.5.1).
+    index: u8,
+}
+
+pub struct Device<'a> {
+    pub port: &'a Port<'a>,
+    pub speed: Speed,
+    pub memory: SharedMemory,
+    /// Why it cannot go on. A hub's ports stop before the hub returns this.
+    pub failure: Cell<Option<Error>>,
+    slot: u8,
+    control: Pipe,
+    controlling: Cell<bool>,
+    /// A bit for each pipe whose transfer was given up.
+    abandoned: Cell<u32>,
+}
+
+impl<'a> Device<'a> {
+    /// Takes a slot, which only `release` gives back.
+    pub async fn new(port: &'a Port<'a>) -> Result<Self> {
+        let xhci = port.xhci;
+        let memory = xhci.host.allocate(4 * PAGE_BYTES)?;
+        let answer = xhci.command(0, ENABLE_SLOT).await?;
+        let (slot, context) = (answer.slot, 8 * usize::from(answer.slot));
+        // QEMU hands out more slots than it was told to use.
+        let is_spare = answer.code == SUCCESS && slot > xhci.slots;
+        if is_spare {
+            xhci.command(0, DISABLE_SLOT | u32::from(slot) << 24)
+                .await?;
+        }
+        if answer.code == NO_SLOTS || is_spare {
+            xhci.host.free(&memory);
+            return Err(Error::TooMany("USB_DEVICES_MAX"));
+        }
+        if answer.code != SUCCESS || slot == 0 || xhci.page.read_u64(context) != 0 {
+            xhci.must(invalid("slot number", slot)).await;
+        }
+        xhci.page.write_u64(context, memory.device_address());
+        Ok(Self {
+            port,
+            speed: Speed::FULL,
+            failure: Cell::new(None),
+            slot,
+            control: Pipe {
+                ring: Ring::new(&memory, RINGS_AT),
+                index: 1,
+            },
+            controlling: Cell::new(false),
+            abandoned: Cell::new(0),
+            memory,
+        })
+    }
+
+    pub async fn release(self) {
+        let xhci = self.port.xhci;
+        for index in (1..32).filter(|index| self.abandoned.get() & 1 << index != 0) {
+            // It fails if an error has stopped the endpoint already.
+            let _ = self
+                .command("stop status", 0, STOP_ENDPOINT | index << 16)
+                .await;
+        }
+        xhci.must(self.command("slot release status", 0, DISABLE_SLOT).await)
+            .await;
+        xhci.page.write_u64(8 * usize::from(self.slot), 0);
+        xhci.host.free(&self.memory);
+    }
+
+    pub const fn host(&self) -> &'a Host {
+        self.port.xhci.host
+    }
+
+    pub fn is_gone(&self) -> bool {
+        self.failure.get().is_some() || self.port.has_lost_device()
+    }
+
+    pub fn has_answer(&self, pipe: &Pipe) -> bool {
+        self.port.xhci.is_complete(&pipe.ring)
+    }
+
+    /// Keeps the first error, and tells everybody who waits for the device.
+    pub fn fail(&self, error: Error) {
+        self.failure.update(|first| first.or(Some(error)));
+        self.host().wake();
+    }
+
+    /// The first bytes of the buffer at `BUFFER_AT`, for a transfer.
+    pub const fn buffer(&self, bytes: usize) -> (u64, u32) {
+        (
+            self.memory.device_address() + BUFFER_AT as u64,
+            bytes as u32,
+        )
+    }
+
+    async fn command(&self, name: &'static str, parameter: u64, control: u32) -> Result {
+        let control = control | u32::from(self.slot) << 24;
+        match self.port.xhci.command(parameter, control).await?.code {
+            SUCCESS => Ok(()),
+            code => invalid(name, code),
+        }
+    }
+
+    /// Where a context is in the input context; 0 is the slot's.
+    fn input(&self, index: u8) -> usize {
+        INPUT_AT + (usize::from(index) + 1) * self.port.xhci.context_bytes
+    }
+
+    /// Runs a command on these contexts of the input context.
+    async fn apply(&self, name: &'static str, contexts: u32, command: u32) -> Result {
+        self.memory.write_u32(INPUT_AT + 4, contexts);
+        self.command(
+            name,
+            self.memory.device_address() + INPUT_AT as u64,
+            command,
+        )
+        .await
+    }
+
+    /// 6.2.3.
+    fn describe(&self, pipe: &Pipe, kind: u8, packet_bytes: u16) {
+        const THREE_TRIES: u32 = 3 << 1;
+        let at = self.input(pipe.index);
+        self.memory.write_u32(
+            at + 4,
+            u32::from(packet_bytes) << 16 | u32::from(kind) << 3 | THREE_TRIES,
+        );
+        self.memory.write_u64(at + 8, pipe.ring.position());
+        self.memory
+            .write_u16(at + 16, if pipe.index == 1 { 8 } else { packet_bytes });
+    }
+
+    /// The slot and port of the fast hub that translates for a slow device.
+    fn translator(&self) -> u32 {
+        match self.port.hub.filter(|_| self.speed < Speed::HIGH) {
+            Some(hub) if hub.speed == Speed::HIGH => {
+                u32::from(self.port.number) << 8 | u32::from(hub.slot)
+            }
+            Some(hub) => hub.translator(),
+            None => 0,
+        }
+    }
+
+    /// 4.3.3.
+    pub async fn address(&mut self, speed: Speed) -> Result {
+        self.speed = speed;
+        let (path, at) = (self.port.path(), self.input(0));
+        let route = path[1..].iter().rfold(0, |route, port| route << 4 | port);
+        self.memory.write_u32(at, 1 << 27 | speed.0 << 20 | route);
+        self.memory.write_u32(at + 4, path[0] << 16);
+        self.memory.write_u32(at + 8, self.translator());
+        let packet_bytes = match speed {
+            Speed::LOW => 8,
+            Speed::FULL | Speed::HIGH => 64,
+            _ => 512,
+        };
+        self.describe(&self.control, 4, packet_bytes);
+        self.apply("address status", 0b11, ADDRESS_DEVICE).await?;
+        self.host().pause(10).await;
+        Ok(())
+    }
+
+    pub async fn set_control_packet(&self, bytes: u8) -> Result {
+        self.describe(&self.control, 4, bytes.into());
+        self.apply("packet size status", 0b10, EVALUATE).await
+    }
+
+    pub async fn set_configuration(&self, value: u8) -> Result {
+        self.ask(Request([0, 9], value.into(), 0), &mut []).await
+    }
+
+    /// Takes effect with `open` (6.2.2).
+    pub fn become_hub(&self, ports: u8, think_time: u8) {
+        let at = self.input(0);
+        self.memory
+            .write_u32(at, self.memory.read_u32(at) | 1 << 26);
+        self.memory.write_u8(at + 7, ports);
+        if self.speed == Speed::HIGH {
+            self.memory.write_u8(at + 10, think_time);
+        }
+    }
+
+    /// Opens all pipes that the device's driver needs (4.3.5).
+    pub async fn open<const COUNT: usize>(
+        &self,
+        endpoints: [Endpoint; COUNT],
+    ) -> Result<[Pipe; COUNT]> {
+        let (mut contexts, mut ring_at) = (1_u32, RINGS_AT);
+        let pipes = endpoints.map(|it| {
+            ring_at += RING_BYTES;
+            let pipe = Pipe {
+                ring: Ring::new(&self.memory, ring_at),
+                index: it.address.rotate_left(1),
+            };
+            let at = self.input(pipe.index);
+            self.describe(&pipe, it.kind, it.packet_bytes);
+            self.memory.write_u8(at + 5, it.burst);
+            if it.kind == Endpoint::INTERRUPT_IN {
+                // 125 us times a power of two; slow devices count milliseconds (6.2.3.6).
+                let exponent = match self.speed < Speed::HIGH {
+                    true => it.interval.max(1).ilog2() as u8 + 3,
+                    false => it.interval.clamp(1, 16) - 1,
+                };
+                self.memory.write_u8(at + 2, exponent);
+                self.memory.write_u16(at + 18, it.packet_bytes);
+            }
+            contexts |= 1 << pipe.index;
+            pipe
+        });
+        let slot = self.memory.read_u32(self.input(0)) & !(31 << 27);
+        self.memory
+            .write_u32(self.input(0), contexts.ilog2() << 27 | slot);
+        self.apply("configuration status", contexts, CONFIGURE)
+            .await?;
+        Ok(pipes)
+    }
+
+    /// The bytes that were not transferred; `None` if the device has refused the transfer.
+    async fn exchange(
+        &self,
+        pipe: &Pipe,
+        trbs: &[Trb],
+        limit_millis: Option<u64>,
+    ) -> Result<Option<u32>> {
+        let xhci = self.port.xhci;
+        if self.is_gone() {
+            return Err(Error::Gone);
+        }
+        xhci.begin(&pipe.ring, (self.slot, pipe.index), trbs);
+        let is_over = || xhci.is_complete(&pipe.ring) || self.is_gone();
+        let mut waited = Ok(());
+        match limit_millis {
+            Some(limit) => waited = xhci.host.wait_for("transfer", limit, is_over).await,
+            None => until(is_over).await,
+        }
+        let Some(completion) = xhci.end(&pipe.ring) else {
+            self.abandoned.update(|pipes| pipes | 1 << pipe.index);
+            return waited.and(Err(Error::Gone));
+        };
+        match completion.code {
+            SUCCESS | SHORT => Ok(Some(completion.residue)),
+            STALL => {
+                let (name, endpoint) = ("endpoint reset status", u32::from(pipe.index) << 16);
+                self.command(name, 0, RESET_ENDPOINT | endpoint).await?;
+                self.command(name, pipe.ring.position(), SET_DEQUEUE | endpoint)
+                    .await?;
+                Ok(None)
+            }
+            code => invalid("transfer status", code),
+        }
+    }
+
+    /// A control transfer that reads `data`, at most a page; says whether the device knows the
+    /// request. What the device does not send is zero.
+    pub async fn maybe_ask(
+        &self,
+        Request(code, value, index): Request,
+        data: &mut [u8],
+    ) -> Result<bool> {
+        let words = [u16::from_le_bytes(code), value, index, data.len() as u16];
+        let setup = words
+            .iter()
+            .rfold(0, |all, word| all << 16 | u64::from(*word));
+        let buffer = self.memory.device_address() + CONTROL_AT as u64;
+        let trbs: &[Trb] = match data.len() as u32 {
+            0 => &[(setup, 8, SETUP), (0, 0, STATUS | REPORT | 1 << 16)],
+            bytes => &[
+                (setup, 8, SETUP | 3 << 16),
+                (buffer, bytes, DATA_IN),
+                (0, 0, STATUS | REPORT),
+            ],
+        };
+        let run = async || {
+            data.fill(0);
+            self.memory.write_bytes(CONTROL_AT, data);
+            let answer = self
+                .exchange(&self.control, trbs, Some(CONTROL_MILLIS))
+                .await;
+            self.memory.read_bytes(CONTROL_AT, data);
+            Ok(answer.inspect_err(|error| self.fail(*error))?.is_some())
+        };
+        self.host().locked(&self.controlling, run).await
+    }
+
+    /// The same for a request that the device must know.
+    pub async fn ask(&self, request: Request, data: &mut [u8]) -> Result {
+        match self.maybe_ask(request, data).await? {
+            true => Ok(()),
+            false => invalid("refused request", request.0[1]),
+        }
+    }
+
+    /// A bulk or interrupt transfer. Returns its bytes; `None` if the device has refused it.
+    pub async fn transfer(
+        &self,
+        pipe: &Pipe,
+        (address, bytes): (u64, u32),
+        limit_millis: Option<u64>,
+    ) -> Result<Option<u32>> {
+        /// A block's memory must not cross a multiple of this (6.4.1).
+        const BOUNDARY: u32 = 1 << 16;
+        let mut done = 0;
+        while done < bytes {
+            let start = address + u64::from(done);
+            let size = (bytes - done).min(BOUNDARY - start as u32 % BOUNDARY);
+            match self
+                .exchange(pipe, &[(start, size, NORMAL | REPORT)], limit_millis)
+                .await?
+            {
+                Some(0) => done += size,
+                Some(residue) if residue <= size => return Ok(Some(done + size - residue)),
+                Some(residue) => return invalid("transfer residue", residue),
+                None => {
+                    let clear_halt = Request([2, 1], 0, pipe.index.rotate_right(1).into());
+                    return self.ask(clear_halt, &mut []).await.map(|()| None);
+                }
+            }
+        }
+        Ok(Some(done))
+    }
+}

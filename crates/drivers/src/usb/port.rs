@@ -1,0 +1,176 @@
+//! A port of the controller or of a hub, and the life of the devices on it.
+
+use super::descriptors::{self, Interface};
+use super::device::{Device, Speed};
+use super::xhci::Xhci;
+use super::{hub, keyboard, storage};
+use crate::controller::unit::Unit;
+use crate::controller::{Error, Result, invalid, until};
+use alloc::boxed::Box;
+use alloc::format;
+use alloc::vec::Vec;
+use core::cell::Cell;
+
+// The same bits in the status of both kinds of ports.
+const CONNECTED: u32 = 1;
+const ENABLED: u32 = 1 << 1;
+const RESETTING: u32 = 1 << 4;
+
+pub struct Port<'a> {
+    pub xhci: &'a Xhci<'a>,
+    pub hub: Option<&'a Device<'a>>,
+    pub number: u8,
+    /// Something was plugged or unplugged since the device was started.
+    pub has_changed: Cell<bool>,
+}
+
+impl<'a> Port<'a> {
+    pub const fn new(xhci: &'a Xhci<'a>, hub: Option<&'a Device<'a>>, number: u8) -> Self {
+        Self {
+            xhci,
+            hub,
+            number,
+            has_changed: Cell::new(false),
+        }
+    }
+
+    /// The numbers of the ports from the controller to here.
+    pub fn path(&self) -> Vec<u32> {
+        let mut path = self.hub.map_or_else(Vec::new, |hub| hub.port.path());
+        path.push(self.number.into());
+        path
+    }
+
+    fn is_closed(&self) -> bool {
+        self.hub
+            .map_or(self.xhci.host.is_powering_off.get(), Device::is_gone)
+    }
+
+    pub fn has_lost_device(&self) -> bool {
+        self.has_changed.get() || self.is_closed()
+    }
+
+    async fn status(&self) -> Result<u32> {
+        match self.hub {
+            Some(hub) => hub::port_status(hub, self.number).await,
+            None => Ok(self.xhci.host.read(self.xhci.port_register(self.number))),
+        }
+    }
+
+    async fn is_connected(&self) -> bool {
+        self.status().await.is_ok_and(|it| it & CONNECTED != 0) && !self.has_lost_device()
+    }
+
+    /// Until its hub is gone.
+    pub async fn run(&self) -> Result {
+        let host = self.xhci.host;
+        while !self.is_closed() {
+            let unit = host.unit(&self.path());
+            let mut result = Ok(());
+            while self.is_connected().await
+                && result
+                    .err()
+                    .is_none_or(|error| host.on_unit_error(&unit, error))
+            {
+                // Boxed, so that an empty port takes little memory.
+                result = Box::pin(self.use_device(&unit)).await;
+            }
+            if !self.is_connected().await {
+                host.forget(&unit);
+            }
+            until(|| self.has_lost_device()).await;
+            host.forget(&unit);
+            // Contacts bounce (USB 2.0, 7.1.7.3).
+            while self.has_changed.take() && !self.is_closed() {
+                host.pause(100).await;
+            }
+        }
+        Ok(())
+    }
+
+    /// When it returns, the controller has none of the device's memory.
+    async fn use_device(&self, unit: &Unit) -> Result {
+        let (xhci, mut device) = (self.xhci, Device::new(self).await?);
+        let address = async || {
+            let result = async { device.address(self.reset().await?).await }.await;
+            if result.is_err() {
+                self.silence().await;
+            }
+            result
+        };
+        let mut result = xhci.host.locked(&xhci.addressing, address).await;
+        if result.is_ok() {
+            result = drive(&device, unit).await;
+            self.silence().await;
+        }
+        device.release().await;
+        result
+    }
+
+    /// Keeps a device from answering to an address that another one on its hub will get.
+    async fn silence(&self) {
+        if let Some(hub) = self.hub {
+            // If the hub fails, all its ports are disabled.
+            let _ = hub::disable_port(hub, self.number).await;
+        }
+    }
+
+    async fn reset(&self) -> Result<Speed> {
+        match self.hub {
+            Some(hub) => hub::reset_port(hub, self.number).await?,
+            None => self.xhci.write_port(self.number, RESETTING),
+        }
+        let mut status = 0;
+        for _ in 0..80 {
+            self.xhci.host.pause(10).await;
+            status = self.status().await?;
+            if status & (RESETTING | ENABLED) == ENABLED || status & CONNECTED == 0 {
+                break;
+            }
+        }
+        if status & (RESETTING | ENABLED) != ENABLED {
+            return invalid("port status after a reset", status);
+        }
+        // The device may take 10 ms to recover, and some take more (USB 2.0, 7.1.7.5).
+        self.xhci.host.pause(30).await;
+        Ok(match self.hub {
+            None => Speed(status >> 10 & 15),
+            Some(_) if status & 1 << 9 != 0 => Speed::LOW,
+            Some(_) if status & 1 << 10 != 0 => Speed::HIGH,
+            Some(_) => Speed::FULL,
+        })
+    }
+}
+
+/// Runs the driver of the first interface that has one, until the device fails or is gone.
+async fn drive(device: &Device<'_>, unit: &Unit) -> Result {
+    let identity = descriptors::read_identity(device).await?;
+    unit.shown.borrow_mut().id = Some(identity.id);
+    unit.describe("USB device", identity.product);
+    let (configuration, interfaces) = descriptors::read_configuration(device).await?;
+    let name = |it: &Interface| match it.class {
+        [3, 1, 1] => Some("USB keyboard"),
+        [8, 6, 0x50] => Some("USB disk"),
+        [9, ..] if device.speed <= Speed::HIGH => Some("USB hub"),
+        _ => None,
+    };
+    let found = interfaces.iter().find_map(|it| Some((it, name(it)?)));
+    if found.is_none_or(|(it, _)| it.class[0] != 8) {
+        device.host().remove_disk(unit);
+    }
+    let Some((interface, what)) = found else {
+        let [class, subclass, protocol] = interfaces.first().map_or([0; 3], |it| it.class);
+        unit.become_idle(format!(
+            "no driver for class {class:02x}{subclass:02x}{protocol:02x}"
+        ));
+        until(|| device.is_gone()).await;
+        return Err(Error::Gone);
+    };
+    unit.shown.borrow_mut().what = what;
+    device.set_configuration(configuration).await?;
+    match interface.class[0] {
+        3 => keyboard::run(device, unit, interface).await,
+        8 => storage::run(device, unit, interface, identity.serial).await,
+        _ => hub::run(device, unit, interface).await,
+    }
+}

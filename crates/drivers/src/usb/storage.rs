@@ -1,0 +1,169 @@
+//! Sticks and disks: SCSI commands in the bulk-only transport (BOT 1.0).
+//!
+//! After an error of the transport the port resets the device, which more devices survive than
+//! the transport's own reset.
+
+use super::descriptors::{Endpoint, Interface};
+use super::device::{BUFFER_AT, Device, Pipe};
+use crate::controller::disk::{ANSWER_MILLIS, Geometry, Pieces, Requests};
+use crate::controller::unit::Unit;
+use crate::controller::{Error, Result, invalid, until};
+use crate::scsi::{self, Cdb, REQUEST_SENSE, SENSE_BYTES, Status};
+use alloc::string::String;
+use rayos_base::disk::DiskOperation;
+use rayos_base::time::Duration;
+
+const COMMAND_SIGNATURE: u32 = u32::from_le_bytes(*b"USBC");
+const COMMAND_BYTES: usize = 31;
+const STATUS_SIGNATURE: u32 = u32::from_le_bytes(*b"USBS");
+const STATUS_BYTES: usize = 13;
+const DATA_AT: usize = BUFFER_AT + 1024;
+/// Some sticks fail above 240 sectors.
+const COMMAND_BYTES_MAX: usize = 120 << 10;
+/// How often an empty card reader is asked.
+const MEDIUM_POLL: Duration = Duration::from_secs(2);
+
+struct Transport<'a> {
+    device: &'a Device<'a>,
+    input: Pipe,
+    output: Pipe,
+    tag: u32,
+}
+
+pub async fn run(
+    device: &Device<'_>,
+    unit: &Unit,
+    interface: &Interface,
+    serial: String,
+) -> Result {
+    let endpoints = [
+        interface.endpoint(Endpoint::BULK_IN)?,
+        interface.endpoint(Endpoint::BULK_OUT)?,
+    ];
+    let [input, output] = device.open(endpoints).await?;
+    let (host, mut transport) = (
+        device.host(),
+        Transport {
+            device,
+            input,
+            output,
+            tag: 0,
+        },
+    );
+    loop {
+        let ask = async |cdb, data: &mut [u8]| match transport.read(cdb, data).await? {
+            true => Ok(Status::Good),
+            false => transport.sense().await,
+        };
+        if let Some(found) = scsi::identify(host, (unit, "USB disk"), ask).await? {
+            let geometry = Geometry {
+                serial: serial.clone(),
+                is_removable: true,
+                // The next request is ready when one ends.
+                slots: 2,
+                command_bytes_max: COMMAND_BYTES_MAX,
+                // Each piece is a transfer, and only the last may end within a packet.
+                needs_whole_pages: true,
+                ..found
+            };
+            transport.serve(&*host.offer_disk(unit, geometry)?).await?;
+            host.remove_disk(unit);
+        }
+        let again = host.now.get() + MEDIUM_POLL;
+        until(|| host.now.get() >= again || device.is_gone()).await;
+    }
+}
+
+impl Transport<'_> {
+    /// Until the medium may be another one.
+    async fn serve(&mut self, disk: &Requests) -> Result {
+        let (device, mut pieces) = (self.device, Pieces::new());
+        loop {
+            until(|| disk.peek().is_some() || device.is_gone()).await;
+            let command = disk
+                .take(device.host().now.get(), &mut pieces)
+                .ok_or(Error::Gone)?;
+            let is_read = command.operation == DiskOperation::Read;
+            let missing = self
+                .execute(scsi::encode(command), &pieces, is_read)
+                .await?;
+            if missing.is_none()
+                && matches!(self.sense().await?, Status::Attention | Status::NoMedium)
+            {
+                return Ok(());
+            }
+            disk.complete(command.slot, missing == Some(0))?;
+        }
+    }
+
+    /// Why the last command has failed.
+    async fn sense(&mut self) -> Result<Status> {
+        let mut sense = [0; SENSE_BYTES];
+        self.read(REQUEST_SENSE, &mut sense).await?;
+        Ok(Status::of_sense(&sense))
+    }
+
+    /// Says whether the command has succeeded. What the device does not send is zero.
+    async fn read(&mut self, cdb: Cdb, data: &mut [u8]) -> Result<bool> {
+        let memory = &self.device.memory;
+        data.fill(0);
+        memory.write_bytes(DATA_AT, data);
+        let piece = (memory.device_address() + DATA_AT as u64, data.len() as u32);
+        let missing = self.execute(cdb, &[piece], !data.is_empty()).await?;
+        memory.read_bytes(DATA_AT, data);
+        Ok(missing.is_some())
+    }
+
+    /// Command, data, status (5.3). Returns the bytes that were left out; `None` if it has failed.
+    async fn execute(
+        &mut self,
+        cdb: Cdb,
+        pieces: &[(u64, u32)],
+        is_read: bool,
+    ) -> Result<Option<u32>> {
+        let (device, memory, limit) = (self.device, &self.device.memory, Some(ANSWER_MILLIS));
+        let mut missing = pieces.iter().map(|(_, bytes)| bytes).sum();
+        self.tag = self.tag.wrapping_add(1);
+        memory.write_u32(BUFFER_AT, COMMAND_SIGNATURE);
+        memory.write_u32(BUFFER_AT + 4, self.tag);
+        memory.write_u32(BUFFER_AT + 8, missing);
+        memory.write_bytes(
+            BUFFER_AT + 12,
+            &[u8::from(is_read) << 7, 0, scsi::length(&cdb)],
+        );
+        memory.write_bytes(BUFFER_AT + 15, &cdb);
+        if device
+            .transfer(&self.output, device.buffer(COMMAND_BYTES), limit)
+            .await?
+            .is_none()
+        {
+            return invalid("refused command", cdb[0]);
+        }
+        let pipe = if is_read { &self.input } else { &self.output };
+        for &piece in pieces {
+            let bytes = device.transfer(pipe, piece, limit).await?.unwrap_or(0);
+            missing -= bytes;
+            if bytes < piece.1 {
+                break;
+            }
+        }
+        // The end of short data may come first, as a stall or as an empty packet.
+        for _ in 0..2 {
+            if device
+                .transfer(&self.input, device.buffer(STATUS_BYTES), limit)
+                .await?
+                > Some(0)
+            {
+                break;
+            }
+        }
+        let [signature, tag, residue] = [0, 4, 8].map(|at| memory.read_u32(BUFFER_AT + at));
+        match memory.read_u8(BUFFER_AT + 12) {
+            _ if signature != STATUS_SIGNATURE => invalid("status signature", signature),
+            _ if tag != self.tag => invalid("status tag", tag),
+            0 => Ok(Some(missing.max(residue))),
+            1 => Ok(None),
+            status => invalid("command status", status),
+        }
+    }
+}

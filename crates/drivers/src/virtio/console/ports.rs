@@ -1,0 +1,137 @@
+//! Finds the guest agent's port of a virtio console (virtio 1.2, 5.3.6.2).
+//!
+//! Limits: ports 1 to `PORTS_MAX`, because all queues must be set up before the device names its ports.
+
+use crate::virtio::protocol_error::ProtocolError;
+use crate::virtio::queue::{Piece, Queue};
+use crate::virtio::transport::{StartError, Transport};
+use alloc::vec::Vec;
+use rayos_base::limits::VIRTIO_CONSOLE_BUFFERS;
+use rayos_platform::memory::SharedMemory;
+
+const AGENT: &[u8] = b"org.qemu.guest_agent.0";
+const PORTS_MAX: u16 = 4;
+const CONTROL_RECEIVE: u16 = 2;
+const CONTROL_TRANSMIT: u16 = 3;
+const BUFFERS: usize = 32;
+const BUFFER_BYTES: usize = 256;
+const HEADER_BYTES: usize = 8;
+const TRANSMIT_AT: usize = BUFFERS * BUFFER_BYTES;
+
+const DEVICE_READY: u16 = 0;
+const DEVICE_ADD: u16 = 1;
+const PORT_READY: u16 = 3;
+const PORT_OPEN: u16 = 6;
+const PORT_NAME: u16 = 7;
+
+/// The receive queue and the transmit queue of a port.
+pub type Pair = [Queue; 2];
+
+pub struct Ports {
+    control: Pair,
+    /// Of port 1 and those behind it.
+    pairs: Vec<Pair>,
+    memory: SharedMemory,
+    /// Transmit buffers in flight, one bit each.
+    busy: u32,
+    agent: Option<u32>,
+}
+
+impl Ports {
+    pub fn new(transport: &mut dyn Transport, has_event_index: bool) -> Result<Self, StartError> {
+        let ports = (transport.queues() / 2).saturating_sub(2).min(PORTS_MAX);
+        let mut pair = |[receive, transmit]: [u16; 2], size: usize| {
+            let mut start = |index| Queue::start(transport, index, size as u16, has_event_index);
+            Ok::<_, StartError>([start(receive)?, start(transmit)?])
+        };
+        let control = pair([CONTROL_RECEIVE, CONTROL_TRANSMIT], BUFFERS)?;
+        let pairs =
+            (1..=ports).map(|port| pair([2 * port + 2, 2 * port + 3], VIRTIO_CONSOLE_BUFFERS));
+        Ok(Self {
+            control,
+            pairs: pairs.collect::<Result<_, _>>()?,
+            memory: SharedMemory::allocate(TRANSMIT_AT + BUFFERS * HEADER_BYTES)?,
+            busy: 0,
+            agent: None,
+        })
+    }
+
+    /// Asks the device for its ports.
+    pub fn begin(&mut self, transport: &mut dyn Transport) {
+        (0..usize::from(self.control[0].size())).for_each(|index| self.offer(index));
+        self.send(0, DEVICE_READY);
+        self.flush(transport);
+    }
+
+    /// Answers the device. Gives the queues of the agent's port once, in exchange for those of port 0.
+    pub fn poll(
+        &mut self,
+        transport: &mut dyn Transport,
+    ) -> Result<Option<&mut Pair>, ProtocolError> {
+        while let Some(used) = self.control[1].pop()? {
+            self.busy &= !(1 << (used.token % u32::BITS));
+        }
+        let was_found = self.agent.is_some();
+        loop {
+            let used = match self.control[0].pop()? {
+                Some(used) => used,
+                None if self.control[0].want_interrupt()? => continue,
+                None => break,
+            };
+            let (mut bytes, index) = ([0; BUFFER_BYTES], used.token as usize);
+            let message = &mut bytes[..(used.bytes as usize).min(BUFFER_BYTES)];
+            self.memory.read_bytes(index * BUFFER_BYTES, message);
+            self.on_message(message);
+            self.offer(index);
+        }
+        self.flush(transport);
+        let found = self.agent.filter(|_| !was_found);
+        Ok(found.and_then(|port| self.pairs.get_mut(port as usize - 1)))
+    }
+
+    fn on_message(&mut self, message: &[u8]) {
+        let Some((&[a, b, c, d, low, high, _, _], name)) = message.split_first_chunk() else {
+            return;
+        };
+        let port = u32::from_le_bytes([a, b, c, d]);
+        let is_agent = name.strip_suffix(&[0]).unwrap_or(name) == AGENT;
+        match u16::from_le_bytes([low, high]) {
+            _ if !(1..=self.pairs.len() as u32).contains(&port) => {}
+            DEVICE_ADD => self.send(port, PORT_READY),
+            PORT_NAME if is_agent && *self.agent.get_or_insert(port) == port => {
+                self.send(port, PORT_OPEN)
+            }
+            _ => {}
+        }
+    }
+
+    fn piece(&self, at: usize, bytes: usize) -> Piece {
+        Piece {
+            device_address: self.memory.device_address() + at as u64,
+            bytes: bytes as u32,
+        }
+    }
+
+    fn offer(&mut self, index: usize) {
+        let piece = self.piece(index * BUFFER_BYTES, BUFFER_BYTES);
+        // There is an entry for each buffer.
+        let _ = self.control[0].add(&[], &[piece], index as u32);
+    }
+
+    /// Sends an event with the value 1. A device that takes no messages gets no more.
+    fn send(&mut self, port: u32, event: u16) {
+        let index = self.busy.trailing_ones() as usize;
+        if index < BUFFERS {
+            let message = u64::from(port) | u64::from(event) << 32 | 1 << 48;
+            let at = TRANSMIT_AT + index * HEADER_BYTES;
+            self.memory.write_bytes(at, &message.to_le_bytes());
+            let piece = self.piece(at, HEADER_BYTES);
+            let is_sent = self.control[1].add(&[piece], &[], index as u32).is_ok();
+            self.busy |= u32::from(is_sent) << index;
+        }
+    }
+
+    fn flush(&mut self, transport: &mut dyn Transport) {
+        self.control.iter_mut().for_each(|it| it.flush(transport));
+    }
+}

@@ -1,0 +1,326 @@
+//! Virtio GPUs in 2D mode (virtio 1.2, 5.7), as a text console.
+//!
+//! The picture is in kernel memory, which is the backing store of one resource of the
+//! device. Only the parts that were painted are transferred and flushed.
+//!
+//! Invariants: the picture's memory is freed only after the device has detached it or
+//! cannot access memory any more; no command is sent while another is pending.
+
+mod command;
+mod picture;
+mod scanout;
+#[cfg(test)]
+mod tests;
+
+use super::features::EVENT_INDEX;
+use super::negotiation;
+use super::protocol_error::ProtocolError;
+use super::queue::{Queue, QueueView};
+use super::transport::{StartError, Transport};
+use crate::devices::driver::{Driver, Event};
+use alloc::boxed::Box;
+use command::{Command, Size};
+use picture::Picture;
+use rayos_base::console::Console;
+use rayos_base::display::{Display, DisplayView, SWITCH_KEY};
+use rayos_base::fixed::Queue as Keys;
+use rayos_base::input::Keymap;
+use rayos_base::input::{InputEvent, KeyboardLights};
+use rayos_base::limits::{GPU_COMMANDS_MAX, VIRTIO_INPUT_EVENTS_MAX};
+use rayos_base::panel::PanelItems;
+use rayos_base::time::{Duration, Instant};
+use rayos_console::screen::TextConsole;
+use scanout::{Scanout, Step};
+
+pub const KIND: u16 = 16;
+
+const CONTROL_QUEUE: u16 = 0;
+/// A command and its response need one entry each.
+const QUEUE_ENTRIES: u16 = 2 * GPU_COMMANDS_MAX as u16;
+const NAME: &str = "display";
+/// The shortest interval between updates.
+const SHOW_EVERY: Duration = Duration::from_millis(16);
+/// The default until the size of the display is known.
+const COLUMNS: usize = 80;
+const ROWS: usize = 25;
+/// Fallback sizes, when a display is too large for the memory or too small for text.
+const OTHER_SIZES: [Size; 2] = [
+    Size {
+        width: 1024,
+        height: 768,
+    },
+    Size {
+        width: 640,
+        height: 480,
+    },
+];
+
+pub struct GpuDriver {
+    text: TextConsole,
+    picture: Option<Picture>,
+    scanout: Option<Scanout>,
+    view: DisplayView,
+    show_at: Instant,
+    is_lent: bool,
+    keys: Keys<InputEvent, VIRTIO_INPUT_EVENTS_MAX>,
+}
+
+impl GpuDriver {
+    pub fn new() -> Self {
+        Self {
+            text: TextConsole::new(NAME, COLUMNS, ROWS, Keymap::Us),
+            picture: None,
+            scanout: None,
+            view: DisplayView::default(),
+            show_at: Instant::ZERO,
+            is_lent: false,
+            keys: Keys::new(),
+        }
+    }
+
+    /// Continues when the device has no pending command.
+    fn go_on(&mut self, now: Instant) {
+        let Some(scanout) = self.scanout.as_mut().filter(|scanout| scanout.is_idle()) else {
+            return;
+        };
+        match scanout.take_step() {
+            Step::Ask => scanout.send(&[Command::DisplayInfo]),
+            Step::Fit(size) => self.fit(size),
+            Step::Replace(size) => {
+                self.give_up_picture();
+                self.fit(size);
+            }
+            Step::Attach => {
+                if let Some(picture) = &self.picture {
+                    scanout.send(&[picture.attach()]);
+                }
+            }
+            Step::Show => {
+                if let Some(picture) = &self.picture {
+                    scanout.send(&[picture.scanout()]);
+                }
+            }
+            Step::Shrink => {
+                let had = self
+                    .picture
+                    .as_ref()
+                    .map(|picture| (picture.wanted(), picture.size()));
+                self.give_up_picture();
+                if let Some((wanted, size)) = had {
+                    self.make_picture(wanted, size.bytes());
+                }
+            }
+            Step::Off if self.picture.is_some() => scanout.become_shown(),
+            Step::Off | Step::Dark => scanout.become_dark(),
+            Step::Shown => self.maybe_show(now),
+        }
+    }
+
+    /// Creates a picture of the size that the display wants, unless there is one.
+    fn fit(&mut self, wanted: Size) {
+        let Some(scanout) = &mut self.scanout else {
+            return;
+        };
+        match &self.picture {
+            Some(picture) if picture.wanted() == wanted => scanout.become_shown(),
+            // The device must detach it before its memory is reused.
+            Some(picture) => scanout.send_and_then(&[picture.forget()], Step::Replace(wanted)),
+            None => self.make_picture(wanted, u64::MAX),
+        }
+    }
+
+    /// Creates a picture of this size, or of the next fallback size with fewer bytes than
+    /// `below`.
+    fn make_picture(&mut self, wanted: Size, below: u64) {
+        let Some(scanout) = &mut self.scanout else {
+            return;
+        };
+        let resource = scanout.next_resource();
+        let sizes = [wanted].into_iter().chain(OTHER_SIZES);
+        let mut fitting = sizes.filter(|size| size.bytes() < below);
+        let Some(picture) = fitting.find_map(|size| Picture::new(wanted, size, resource)) else {
+            return scanout.become_dark();
+        };
+        self.text.resize(picture.columns(), picture.rows());
+        let size = picture.size();
+        self.view.resizes += u64::from(self.view.width > 0);
+        self.view.width = size.width as usize;
+        self.view.height = size.height as usize;
+        self.view.columns = picture.columns();
+        self.view.rows = picture.rows();
+        scanout.send_and_then(&[picture.create()], Step::Attach);
+        self.picture = Some(picture);
+    }
+
+    fn give_up_picture(&mut self) {
+        if let Some(picture) = self.picture.take() {
+            picture.release();
+        }
+    }
+
+    /// Transfers painted parts to the device and flushes them.
+    fn maybe_show(&mut self, now: Instant) {
+        let (Some(scanout), Some(picture)) = (&mut self.scanout, &mut self.picture) else {
+            return;
+        };
+        if now < self.show_at || !picture.is_dirty() {
+            return;
+        }
+        self.show_at = now + SHOW_EVERY;
+        let parts = picture.take_dirty();
+        for part in parts.rectangles() {
+            scanout.send(&picture.show(part));
+            self.view.rectangles += 1;
+            self.view.pixels += (part.width * part.height) as u64;
+        }
+    }
+}
+
+impl Default for GpuDriver {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
+impl Driver for GpuDriver {
+    fn name(&self) -> &'static str {
+        "virtio-gpu"
+    }
+
+    fn label(&self) -> &'static str {
+        NAME
+    }
+
+    fn attach(
+        &mut self,
+        mut transport: Box<dyn Transport>,
+        now: Instant,
+    ) -> Result<(), StartError> {
+        let features = negotiation::negotiate(transport.as_mut(), EVENT_INDEX, &[])?;
+        scanout::check_config(transport.as_mut())?;
+        let has_event_index = features & EVENT_INDEX != 0;
+        let queue = Queue::start(
+            transport.as_mut(),
+            CONTROL_QUEUE,
+            QUEUE_ENTRIES,
+            has_event_index,
+        )?;
+        if queue.size() < QUEUE_ENTRIES {
+            return Err(StartError::Lacks("a queue of 8 entries"));
+        }
+        let scanout = Scanout::new(transport, queue)?;
+        self.scanout = Some(scanout);
+        self.go_on(now);
+        Ok(())
+    }
+
+    fn poll(&mut self, now: Instant, event: Event) -> Result<(), ProtocolError> {
+        let Some(scanout) = self
+            .scanout
+            .as_mut()
+            .filter(|scanout| !scanout.is_stopped())
+        else {
+            return Ok(());
+        };
+        if event.has_config_changed {
+            scanout.on_config_changed();
+        }
+        while let Some((command, answer)) = scanout.next_answer()? {
+            scanout.on_answer(command, answer);
+        }
+        self.go_on(now);
+        Ok(())
+    }
+
+    fn next_deadline(&self) -> Option<Instant> {
+        let scanout = self.scanout.as_ref()?;
+        let is_waiting = scanout.is_idle() && scanout.is_shown();
+        let is_dirty = self.picture.as_ref().is_some_and(Picture::is_dirty);
+        (is_waiting && is_dirty).then_some(self.show_at)
+    }
+
+    fn stop(&mut self) {
+        if let Some(scanout) = &mut self.scanout {
+            scanout.stop();
+        }
+    }
+
+    fn reclaim(&mut self) {
+        self.scanout = None;
+        self.give_up_picture();
+    }
+
+    fn visit_queues(&self, visit: &mut dyn FnMut(&QueueView)) {
+        if let Some(scanout) = &self.scanout {
+            visit(&scanout.queue_view());
+        }
+    }
+
+    fn display(&mut self) -> Option<&mut dyn Display> {
+        let is_shown = self.scanout.is_some() && self.picture.is_some();
+        is_shown.then_some(self)
+    }
+}
+
+impl Display for GpuDriver {
+    fn text(&mut self) -> &mut dyn Console {
+        &mut self.text
+    }
+
+    fn set_keymap(&mut self, keymap: Keymap) {
+        self.text.set_keymap(keymap);
+    }
+
+    fn on_key(&mut self, event: &InputEvent) {
+        if self.is_lent || event.code == SWITCH_KEY {
+            // It is full only if nobody listens.
+            let _ = self.keys.push(*event);
+        }
+        // A key that was held at the switch must not stay down.
+        if !self.is_lent || event.value == 0 {
+            self.text.feed_key(event);
+        }
+    }
+
+    fn lend(&mut self, is_lent: bool) {
+        self.is_lent = is_lent;
+        match &mut self.picture {
+            Some(picture) if is_lent => picture.painter.blank(),
+            Some(picture) => picture.start_over(&mut self.text),
+            None => {}
+        }
+    }
+
+    fn show_pixels(&mut self, x: usize, y: usize, pixels: &[u8]) {
+        if let Some(picture) = self.picture.as_mut().filter(|_| self.is_lent) {
+            picture.painter.paint_pixels(x, y, pixels);
+        }
+    }
+
+    fn take_key(&mut self) -> Option<InputEvent> {
+        self.keys.pop()
+    }
+
+    fn take_lights(&mut self) -> Option<KeyboardLights> {
+        self.text.take_lights()
+    }
+
+    fn show_panel(&mut self, items: &PanelItems) {
+        if let Some(picture) = self.picture.as_mut().filter(|_| !self.is_lent) {
+            picture.show_panel(items);
+        }
+    }
+
+    fn draw(&mut self, now: Instant, cells_max: usize) -> bool {
+        let Some(picture) = &mut self.picture else {
+            return false;
+        };
+        let has_more = !self.is_lent && picture.paint(&mut self.text, cells_max) > 0;
+        self.go_on(now);
+        has_more
+    }
+
+    fn view(&self) -> DisplayView {
+        self.view
+    }
+}

@@ -1,0 +1,232 @@
+//! The buffers of a port: small and large ones, and which are free.
+//!
+//! Invariant: a free buffer is either needed by the receive queue or available for sending;
+//! receiving goes first, so heavy sending never stops reception.
+
+use super::header;
+use alloc::vec::Vec;
+use rayos_base::buffer::Buffer;
+pub use rayos_base::network_port::FRAME_START;
+use rayos_base::network_port::Frame;
+use rayos_platform::memory::{MemoryError, allocate_buffer, release_buffer};
+
+pub const ETHERNET_BYTES: usize = 14;
+/// A VLAN tag.
+const TAG_BYTES: usize = 4;
+/// The largest packet with segmentation or receive offload.
+const SEGMENT_BYTES_MAX: usize = 65_535;
+
+pub const HEADER_START: usize = FRAME_START - header::BYTES;
+
+/// The buffer size for packets of up to `packet_bytes`.
+pub const fn buffer_bytes(packet_bytes: usize) -> usize {
+    FRAME_START + ETHERNET_BYTES + TAG_BYTES + packet_bytes
+}
+
+pub const LARGE_BYTES: usize = buffer_bytes(SEGMENT_BYTES_MAX);
+
+/// A pool of buffers of one size.
+#[derive(Default)]
+pub struct Shelf {
+    free: Vec<Buffer>,
+    /// The size of each buffer; 0 while there are none.
+    bytes: usize,
+    /// All buffers of the pool, free or not.
+    total: usize,
+}
+
+impl Shelf {
+    /// Grows the pool to `count` buffers of at least `bytes`, or as many as memory allows.
+    fn grow(&mut self, count: usize, bytes: usize) -> Result<(), MemoryError> {
+        if self.bytes < bytes {
+            // Frees buffers that are too small; those in use are freed when they return.
+            while let Some(buffer) = self.free.pop() {
+                // `release_buffer` only refuses what is not a whole buffer.
+                let _ = release_buffer(buffer);
+            }
+            self.total = 0;
+            self.bytes = 0;
+        }
+        self.free.reserve(count.saturating_sub(self.free.len()));
+        while self.total < count {
+            let buffer = allocate_buffer(self.bytes.max(bytes))?;
+            self.bytes = buffer.capacity();
+            self.free.push(buffer);
+            self.total += 1;
+        }
+        Ok(())
+    }
+
+    #[inline]
+    pub fn take(&mut self) -> Option<Buffer> {
+        self.free.pop()
+    }
+
+    pub fn free(&self) -> usize {
+        self.free.len()
+    }
+
+    /// Does this buffer belong to the pool?
+    fn misses(&self, buffer: &Buffer) -> bool {
+        buffer.capacity() == self.bytes && self.free.len() < self.total
+    }
+}
+
+/// The number and size of buffers that a port wants.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Plan {
+    pub packet_bytes: usize,
+    pub receives_large: bool,
+    pub sends_large: bool,
+    pub receive: usize,
+    pub send_small: usize,
+    pub send_large: usize,
+}
+
+impl Plan {
+    /// Halves the numbers until everything fits a part of the free memory; drops the large
+    /// buffers when only a few are left.
+    pub fn fit(mut self, free_bytes: u64) -> Self {
+        const LEAST: usize = 16;
+        let budget = free_bytes / 5;
+        while self.bytes() > budget && self.receive > LEAST {
+            self.receive /= 2;
+            self.send_small = (self.send_small / 2).max(LEAST);
+            self.send_large /= 2;
+        }
+        if self.bytes() > budget {
+            self.receives_large = false;
+            self.sends_large = false;
+        }
+        self
+    }
+
+    fn bytes(&self) -> u64 {
+        let (small, large) = self.counts();
+        (small * buffer_bytes(self.packet_bytes) + large * LARGE_BYTES) as u64
+    }
+
+    /// Small and large buffers.
+    const fn counts(&self) -> (usize, usize) {
+        let (mut small, mut large) = (self.send_small, 0);
+        match self.receives_large {
+            true => large += self.receive,
+            false => small += self.receive,
+        }
+        if self.sends_large {
+            large += self.send_large;
+        }
+        (small, large)
+    }
+}
+
+/// The buffer pools of a port.
+#[derive(Default)]
+pub struct Frames {
+    small: Shelf,
+    large: Shelf,
+    receives_large: bool,
+    /// Buffers that the receive queue still needs.
+    wanted: usize,
+    /// Sent frames of others, with their owners.
+    pub borrowed: Vec<(u8, Frame)>,
+    /// Addresses of pieces that the device has read in place.
+    pub gathered: Vec<usize>,
+}
+
+impl Frames {
+    /// Allocates buffers as planned; suitable existing ones are reused.
+    pub fn prepare(&mut self, plan: &Plan) -> Result<(), MemoryError> {
+        let (small, large) = plan.counts();
+        self.small.grow(small, buffer_bytes(plan.packet_bytes))?;
+        if large > 0 {
+            self.large.grow(large, LARGE_BYTES)?;
+        }
+        self.receives_large = plan.receives_large;
+        Ok(())
+    }
+
+    /// The total size of all buffers.
+    pub const fn bytes(&self) -> u64 {
+        let small = self.small.total * self.small.bytes;
+        (small + self.large.total * self.large.bytes) as u64
+    }
+
+    /// Sets the number of buffers that the receive queue still needs.
+    pub const fn set_wanted(&mut self, wanted: usize) {
+        self.wanted = wanted;
+    }
+
+    /// A buffer for the receive queue.
+    #[inline]
+    pub fn take_to_receive(&mut self) -> Option<Buffer> {
+        let shelf = match self.receives_large {
+            true => &mut self.large,
+            false => &mut self.small,
+        };
+        shelf.take()
+    }
+
+    /// A frame of `bytes` to fill; never takes a buffer that the receive queue needs.
+    pub fn take_to_send(&mut self, bytes: usize) -> Option<Frame> {
+        let needed = FRAME_START + bytes;
+        let is_small = needed <= self.small.bytes;
+        let (shelf, is_shared) = match is_small {
+            true => (&mut self.small, !self.receives_large),
+            false => (&mut self.large, self.receives_large),
+        };
+        let kept = if is_shared { self.wanted } else { 0 };
+        if needed > shelf.bytes || shelf.free() <= kept {
+            return None;
+        }
+        let buffer = shelf.take()?;
+        Some(Frame::new(buffer, FRAME_START..needed))
+    }
+
+    /// Returns a buffer to its pool; frees it if its size is no longer used.
+    #[inline]
+    pub fn put(&mut self, buffer: Buffer) {
+        if self.small.misses(&buffer) {
+            self.small.free.push(buffer);
+        } else if self.large.misses(&buffer) {
+            self.large.free.push(buffer);
+        } else {
+            // `release_buffer` only refuses what is not a whole buffer.
+            let _ = release_buffer(buffer);
+        }
+    }
+}
+
+/// Buffers in flight, by queue token.
+pub struct Held {
+    places: Vec<Option<Buffer>>,
+    free: Vec<u32>,
+}
+
+impl Held {
+    pub fn new(count: usize) -> Self {
+        Self {
+            places: (0..count).map(|_| None).collect(),
+            free: (0..count as u32).rev().collect(),
+        }
+    }
+
+    /// Stores a buffer; there is a place for each queue entry.
+    #[inline]
+    pub fn keep(&mut self, buffer: Buffer) -> Result<u32, Buffer> {
+        match self.free.pop() {
+            Some(token) => {
+                self.places[token as usize] = Some(buffer);
+                Ok(token)
+            }
+            None => Err(buffer),
+        }
+    }
+
+    #[inline]
+    pub fn give_up(&mut self, token: u32) -> Option<Buffer> {
+        let buffer = self.places.get_mut(token as usize)?.take()?;
+        self.free.push(token);
+        Some(buffer)
+    }
+}

@@ -1,0 +1,393 @@
+//! Virtio network cards: frames are passed in shared buffers, without copying.
+//!
+//! Each frame has one buffer, with the virtio header in front. Received frames, including
+//! joined segments of up to 64 KiB, are contiguous; sent frames are sent from the buffer in
+//! which they were built.
+//! Invariant: every buffer is in a pool, in one of the two queues, or with the caller.
+
+pub mod frames;
+mod header;
+mod pairs;
+mod receive;
+mod send;
+mod settings;
+#[cfg(test)]
+mod tests;
+
+use crate::devices::driver::{Driver, Event};
+use crate::virtio::negotiation::finish;
+use crate::virtio::protocol_error::ProtocolError;
+use crate::virtio::queue::QueueView;
+use crate::virtio::transport::{StartError, Transport};
+use alloc::boxed::Box;
+use alloc::vec::Vec;
+use frames::{Frames, LARGE_BYTES, Plan};
+use pairs::Pairs;
+use rayos_base::limits::{
+    NETWORK_PORTS_MAX, NETWORK_RECEIVE_FRAMES_MAX, NETWORK_SEND_FRAMES_MAX,
+    NETWORK_SEND_SEGMENTS_MAX,
+};
+use rayos_base::network_port::{
+    Frame, NetworkPort, Offload, OffloadView, PortCounters, PortFacts, QueuePair,
+};
+use rayos_base::time::Instant;
+use rayos_platform::memory;
+use receive::Receiver;
+use send::Sender;
+use settings::Settings;
+
+/// The virtio device ID.
+pub const KIND: u16 = 1;
+
+pub const NAMES: [&str; NETWORK_PORTS_MAX] = ["eth0", "eth1", "eth2", "eth3"];
+/// The largest frame that can be sent with segmentation offload, including headers.
+const SEGMENT_FRAME_BYTES_MAX: usize = 65_535;
+
+/// The state that exists only while there is a device.
+struct Session {
+    transport: Box<dyn Transport>,
+    settings: Settings,
+    receiver: Receiver,
+    sender: Sender,
+    /// The protocol error that ended the session; the device table then resets the device.
+    error: Option<ProtocolError>,
+    /// Must the device not be accessed any more?
+    is_stopped: bool,
+}
+
+impl Session {
+    fn new(
+        transport: Box<dyn Transport>,
+        settings: Settings,
+        (receiver, sender): (Receiver, Sender),
+    ) -> Self {
+        Self {
+            transport,
+            settings,
+            receiver,
+            sender,
+            error: None,
+            is_stopped: false,
+        }
+    }
+}
+
+/// The first pair of queues of a card with the further ones; or one of those.
+pub struct NetworkCard {
+    facts: PortFacts,
+    frames: Frames,
+    counters: PortCounters,
+    session: Option<Session>,
+    pairs: Pairs,
+}
+
+impl NetworkCard {
+    /// Port `place` without a card; `None` if there are too many.
+    pub fn new(place: usize) -> Option<Self> {
+        let facts = PortFacts {
+            name: NAMES.get(place)?,
+            hardware_address: [0; 6],
+            is_link_up: false,
+            mtu: 0,
+            completes_checksums: false,
+            segments_bytes_max: 0,
+        };
+        Some(Self::with_facts(facts))
+    }
+
+    fn with_facts(facts: PortFacts) -> Self {
+        Self {
+            facts,
+            frames: Frames::default(),
+            counters: PortCounters::default(),
+            session: None,
+            pairs: Pairs::default(),
+        }
+    }
+
+    /// The buffers that suit the offered features.
+    const fn plan(offered: u64) -> Plan {
+        Plan {
+            packet_bytes: settings::USUAL_MTU,
+            receives_large: Settings::offers_joined_segments(offered),
+            sends_large: Settings::offers_to_cut_segments(offered),
+            receive: NETWORK_RECEIVE_FRAMES_MAX,
+            send_small: NETWORK_SEND_FRAMES_MAX,
+            send_large: NETWORK_SEND_SEGMENTS_MAX,
+        }
+    }
+
+    fn start(&mut self, mut transport: Box<dyn Transport>) -> Result<Session, StartError> {
+        let device = transport.as_mut();
+        let free_bytes = memory::free_bytes().saturating_add(self.frames.bytes());
+        let offered = device.offered_features();
+        let mut plan = Self::plan(offered).fit(free_bytes);
+        let settings = Settings::agree(device, offered, plan.receives_large)?;
+        plan.packet_bytes = settings.mtu;
+        plan = plan.fit(free_bytes);
+        plan.receives_large &= settings.joins_segments();
+        plan.sends_large &= settings.cuts_segments();
+        self.frames.prepare(&plan)?;
+        let receiver = Receiver::start(device, &settings, 0, plan.receive)?;
+        let sender = Sender::start(device, &settings, 0)?;
+        self.pairs.start(device, &settings, self.facts)?;
+        finish(device);
+        self.facts.hardware_address = settings.hardware_address;
+        self.facts.mtu = settings.mtu;
+        self.facts.is_link_up = settings.is_link_up;
+        self.facts.completes_checksums = settings.completes_checksums();
+        self.facts.segments_bytes_max = match plan.sends_large {
+            true => SEGMENT_FRAME_BYTES_MAX.min(LARGE_BYTES),
+            false => 0,
+        };
+        let mut session = Session::new(transport, settings, (receiver, sender));
+        session.receiver.refill(&mut self.frames);
+        session.receiver.publish(session.transport.as_mut());
+        Ok(session)
+    }
+
+    /// Takes back the memory of sent frames.
+    fn reclaim_sent(&mut self) {
+        if let Some(session) = Self::running(&mut self.session) {
+            session.error = session.sender.reclaim(&mut self.frames).err();
+        }
+    }
+
+    #[inline]
+    fn send(&mut self, frame: Frame, owner: Option<u8>, tail: &[&[u8]]) -> Result<(), Frame> {
+        if self.session.as_ref().is_some_and(|it| it.sender.is_full()) {
+            self.reclaim_sent();
+        }
+        let bytes = frame.len() + tail.iter().map(|it| it.len()).sum::<usize>();
+        let sent = match Self::running(&mut self.session).filter(|_| self.facts.is_link_up) {
+            Some(session) if tail.is_empty() => session.sender.send(frame, owner),
+            Some(session) => session.sender.send_gathered(frame, tail),
+            None => Err(frame),
+        };
+        if sent.is_ok() {
+            self.counters.sent_frames += 1;
+            self.counters.sent_bytes += bytes as u64;
+        } else {
+            self.counters.send_refused += 1;
+        }
+        sent
+    }
+
+    /// The session, while the device may be accessed.
+    fn running(session: &mut Option<Session>) -> Option<&mut Session> {
+        session
+            .as_mut()
+            .filter(|session| !session.is_stopped && session.error.is_none())
+    }
+}
+
+impl Driver for NetworkCard {
+    fn name(&self) -> &'static str {
+        "virtio-net"
+    }
+
+    fn label(&self) -> &'static str {
+        self.facts.name
+    }
+
+    fn attach(&mut self, transport: Box<dyn Transport>, _: Instant) -> Result<(), StartError> {
+        self.session = Some(self.start(transport)?);
+        Ok(())
+    }
+
+    fn poll(&mut self, _: Instant, event: Event) -> Result<(), ProtocolError> {
+        let Some(session) = &mut self.session else {
+            return Ok(());
+        };
+        if let Some(error) = session.error {
+            return Err(error);
+        }
+        if event.has_config_changed && !session.is_stopped {
+            let transport = session.transport.as_mut();
+            self.facts.is_link_up = session.settings.read_link(transport);
+        }
+        match session.is_stopped {
+            true => Ok(()),
+            false => self
+                .pairs
+                .poll(session.transport.as_mut(), &session.settings),
+        }
+    }
+
+    fn rest(&mut self) -> Result<bool, ProtocolError> {
+        let Some(session) = Self::running(&mut self.session) else {
+            return Ok(false);
+        };
+        if !session.receiver.is_full() {
+            // Sent buffers can be reused for receiving.
+            session.sender.reclaim(&mut self.frames)?;
+        }
+        session.receiver.refill(&mut self.frames);
+        session.receiver.publish(session.transport.as_mut());
+        let has_received = session.receiver.rest()?;
+        let has_sent = session.sender.rest()?;
+        Ok(has_received || has_sent || self.pairs.is_due())
+    }
+
+    fn stop(&mut self) {
+        self.facts.is_link_up = false;
+        if let Some(session) = &mut self.session {
+            session.is_stopped = true;
+        }
+        self.pairs.each(Self::stop);
+    }
+
+    fn reclaim(&mut self) {
+        if let Some(mut session) = self.session.take() {
+            session.receiver.drain(&mut self.frames);
+            session.sender.drain(&mut self.frames);
+            self.frames.set_wanted(0);
+        }
+        self.pairs.reclaim();
+    }
+
+    fn visit_queues(&self, visit: &mut dyn FnMut(&QueueView)) {
+        if let Some(session) = &self.session {
+            visit(&session.receiver.view());
+            visit(&session.sender.view());
+        }
+    }
+
+    fn network_port(&mut self) -> Option<&mut dyn NetworkPort> {
+        Some(self)
+    }
+}
+
+impl NetworkPort for NetworkCard {
+    fn facts(&self) -> PortFacts {
+        self.facts
+    }
+
+    fn receive(&mut self) -> Option<Frame> {
+        let session = Self::running(&mut self.session)?;
+        match session
+            .receiver
+            .receive(&mut self.frames, &mut self.counters)
+        {
+            Ok(frame) => frame,
+            Err(error) => {
+                session.error = Some(error);
+                None
+            }
+        }
+    }
+
+    fn recycle(&mut self, frame: Frame) {
+        self.frames.put(frame.into_buffer());
+        if let Some(session) = Self::running(&mut self.session) {
+            session.receiver.refill(&mut self.frames);
+            session.receiver.publish_batch(session.transport.as_mut());
+        }
+    }
+
+    fn take_frame(&mut self, bytes: usize) -> Option<Frame> {
+        let frame = self.frames.take_to_send(bytes);
+        if frame.is_some() {
+            return frame;
+        }
+        // Buffers that were sent meanwhile may be enough.
+        let session = Self::running(&mut self.session)?;
+        match session.sender.reclaim(&mut self.frames) {
+            Ok(()) => {
+                let frame = self.frames.take_to_send(bytes);
+                session.sender.set_awaited(frame.is_none());
+                frame
+            }
+            Err(error) => {
+                session.error = Some(error);
+                None
+            }
+        }
+    }
+
+    fn transmit(&mut self, mut frame: Frame, offload: Offload) {
+        frame.pending = offload;
+        if let Err(frame) = self.send(frame, None, &[]) {
+            self.frames.put(frame.into_buffer());
+        }
+    }
+
+    fn transmit_borrowed(&mut self, frame: Frame, owner: u8) -> Result<(), Frame> {
+        self.send(frame, Some(owner), &[])
+    }
+
+    fn return_borrowed(&mut self, returned: &mut Vec<(u8, Frame)>) {
+        self.reclaim_sent();
+        returned.append(&mut self.frames.borrowed);
+    }
+
+    fn receive_buffers(&self) -> usize {
+        self.session.as_ref().map_or(0, |it| it.receiver.target())
+    }
+
+    fn set_lent(&mut self, frames: usize) {
+        if let Some(session) = Self::running(&mut self.session) {
+            session.receiver.lent = frames;
+            session.receiver.refill(&mut self.frames);
+        }
+    }
+
+    fn set_polled(&mut self, is_polled: bool) {
+        if let Some(session) = &mut self.session {
+            session.receiver.is_polled = is_polled;
+        }
+    }
+
+    fn can_gather(&mut self, tail: &[&[u8]]) -> bool {
+        self.reclaim_sent();
+        Self::running(&mut self.session).is_some_and(|it| it.sender.can_gather(tail))
+    }
+
+    fn transmit_gathered(&mut self, headers: Frame, tail: &[&[u8]]) -> Result<(), Frame> {
+        self.send(headers, None, tail)
+    }
+
+    fn take_gathered(&mut self) -> Option<usize> {
+        if self.frames.gathered.is_empty() {
+            self.reclaim_sent();
+        }
+        self.frames.gathered.pop()
+    }
+
+    fn visit_offloads(&self, visit: &mut dyn FnMut(&OffloadView)) {
+        if let Some(session) = &self.session {
+            session.settings.visit_offloads(
+                (self.facts.segments_bytes_max > 0, self.pairs.are_used()),
+                visit,
+            );
+        }
+    }
+
+    fn further_pairs(&self) -> usize {
+        self.pairs.count()
+    }
+
+    fn spread(&mut self, pairs: usize) -> Vec<QueuePair> {
+        self.pairs.spread(pairs)
+    }
+
+    fn flush(&mut self) {
+        if let Some(session) = Self::running(&mut self.session) {
+            session.receiver.publish(session.transport.as_mut());
+            session.sender.flush(session.transport.as_mut());
+        }
+    }
+
+    fn counters(&self) -> PortCounters {
+        let mut sum = self.counters;
+        self.pairs.each(|pair| {
+            sum.received_frames += pair.counters.received_frames;
+            sum.received_bytes += pair.counters.received_bytes;
+            sum.sent_frames += pair.counters.sent_frames;
+            sum.sent_bytes += pair.counters.sent_bytes;
+            sum.send_refused += pair.counters.send_refused;
+            sum.receive_errors += pair.counters.receive_errors;
+        });
+        sum
+    }
+}

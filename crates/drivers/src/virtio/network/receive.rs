@@ -1,0 +1,169 @@
+//! The receive queue of a card.
+
+use super::frames::{ETHERNET_BYTES, FRAME_START, Frames, HEADER_START, Held};
+use super::header;
+use super::settings::Settings;
+use crate::virtio::protocol_error::ProtocolError;
+use crate::virtio::queue::{Piece, Queue, QueueView};
+use crate::virtio::transport::{StartError, Transport};
+use core::ops::Range;
+use rayos_base::limits::{FORWARDING_CORES_MAX, VIRTIO_QUEUE_ENTRIES_MAX};
+use rayos_base::network_port::{Frame, PortCounters};
+
+/// Buffers that are published together.
+const BATCH: u16 = 16;
+
+pub struct Receiver {
+    queue: Queue,
+    held: Held,
+    /// The number of buffers that the queue should have.
+    target: usize,
+    /// Those of them that wait elsewhere.
+    pub lent: usize,
+    pub is_polled: bool,
+    unpublished: u16,
+    /// The pairs that are notified when this ring has run dry. With RSS these are all: QEMU parks a frame at
+    /// the pair by which it came, whichever ring is full, and reads that pair again only when it is notified.
+    notified: Range<u16>,
+    tells_checksums: bool,
+    /// Has an interrupt been asked for since the last frame?
+    is_armed: bool,
+}
+
+impl Receiver {
+    pub fn start(
+        transport: &mut dyn Transport,
+        settings: &Settings,
+        pair: u16,
+        target: usize,
+    ) -> Result<Self, StartError> {
+        let size_max = VIRTIO_QUEUE_ENTRIES_MAX as u16;
+        let queue = Queue::start(transport, 2 * pair, size_max, settings.has_event_index())?;
+        let size = usize::from(queue.size());
+        Ok(Self {
+            queue,
+            held: Held::new(size),
+            target: target.min(size),
+            lent: 0,
+            is_polled: false,
+            unpublished: 0,
+            notified: match settings.rss {
+                Some(_) => 0..settings.pairs.min(FORWARDING_CORES_MAX as u16 + 1),
+                None => pair..pair + 1,
+            },
+            tells_checksums: settings.tells_checksums(),
+            is_armed: false,
+        })
+    }
+
+    /// Does the queue have all its buffers?
+    pub fn is_full(&self) -> bool {
+        usize::from(self.queue.in_flight()) + self.lent >= self.target
+    }
+
+    pub const fn target(&self) -> usize {
+        self.target
+    }
+
+    /// Adds free buffers until the queue has enough.
+    pub fn refill(&mut self, frames: &mut Frames) {
+        while !self.is_full() {
+            let Some(buffer) = frames.take_to_receive() else {
+                break;
+            };
+            let piece = Piece {
+                device_address: buffer.device_address() + HEADER_START as u64,
+                bytes: (buffer.capacity() - HEADER_START) as u32,
+            };
+            // There are as many places as descriptors; a buffer without a place is a spare one.
+            let token = match self.held.keep(buffer) {
+                Ok(token) => token,
+                Err(buffer) => return frames.put(buffer),
+            };
+            if self.queue.add(&[], &[piece], token).is_err() {
+                if let Some(buffer) = self.held.give_up(token) {
+                    frames.put(buffer);
+                }
+                break;
+            }
+            self.unpublished += 1;
+        }
+        let missing = self
+            .target
+            .saturating_sub(usize::from(self.queue.in_flight()) + self.lent);
+        frames.set_wanted(missing);
+    }
+
+    /// Publishes new buffers once there is a batch of them.
+    pub fn publish_batch(&mut self, transport: &mut dyn Transport) {
+        if self.unpublished >= BATCH {
+            self.publish(transport);
+        }
+    }
+
+    pub fn publish(&mut self, transport: &mut dyn Transport) {
+        if self.unpublished > 0 {
+            self.unpublished = 0;
+            self.queue
+                .flush_as(transport, self.notified.clone().map(|it| 2 * it));
+        }
+    }
+
+    /// The next frame; invalid ones are counted and skipped.
+    pub fn receive(
+        &mut self,
+        frames: &mut Frames,
+        counters: &mut PortCounters,
+    ) -> Result<Option<Frame>, ProtocolError> {
+        while let Some(used) = self.queue.pop()? {
+            self.is_armed = false;
+            let Some(buffer) = self.held.give_up(used.token) else {
+                continue;
+            };
+            let end = HEADER_START + used.bytes as usize;
+            if end < FRAME_START + ETHERNET_BYTES {
+                counters.receive_errors += 1;
+                frames.put(buffer);
+                self.refill(frames);
+                continue;
+            }
+            let said = buffer.bytes()[HEADER_START..].first_chunk();
+            let said = said.filter(|_| self.tells_checksums);
+            let state = said.map(|said| (header::checksums(said), header::pending(said)));
+            let mut frame = Frame::new(buffer, FRAME_START..end);
+            (frame.checksums, frame.pending) = state.unwrap_or_default();
+            counters.received_frames += 1;
+            counters.received_bytes += frame.len() as u64;
+            return Ok(Some(frame));
+        }
+        Ok(None)
+    }
+
+    /// Enables the interrupt for the next frame; true if there is one already.
+    pub fn rest(&mut self) -> Result<bool, ProtocolError> {
+        if self.is_polled {
+            self.is_armed = false;
+            self.queue.refuse_interrupts();
+            return Ok(true);
+        }
+        if self.is_armed {
+            return Ok(false);
+        }
+        let has_more = self.queue.want_interrupt()?;
+        self.is_armed = !has_more;
+        Ok(has_more)
+    }
+
+    /// Takes back all buffers; the device cannot access them any more.
+    pub fn drain(&mut self, frames: &mut Frames) {
+        while let Some(token) = self.queue.drain() {
+            if let Some(buffer) = self.held.give_up(token) {
+                frames.put(buffer);
+            }
+        }
+    }
+
+    pub const fn view(&self) -> QueueView {
+        self.queue.view()
+    }
+}

@@ -1,0 +1,176 @@
+//! The transmit queue of a card.
+
+use super::frames::{Frames, Held};
+use super::header;
+use super::settings::Settings;
+use crate::virtio::protocol_error::ProtocolError;
+use crate::virtio::queue::{Piece, Queue, QueueView};
+use crate::virtio::transport::{StartError, Transport};
+use alloc::collections::VecDeque;
+use rayos_base::limits::VIRTIO_QUEUE_ENTRIES_MAX;
+use rayos_base::network_port::Frame;
+use rayos_platform::memory::device_address_of;
+
+/// Pieces of one frame, its headers included.
+const PIECES_MAX: usize = 16;
+
+/// Marks in a token, above the buffer's place. The owner of a borrowed buffer is the highest byte.
+const BORROWED: u32 = 1 << 16;
+const GATHERED: u32 = 1 << 17;
+const OWNER_SHIFT: u32 = 24;
+
+pub struct Sender {
+    queue: Queue,
+    held: Held,
+    /// Pieces that the device reads in place: the token of their frame, and their address.
+    tails: VecDeque<(u32, usize)>,
+    /// Is the stack waiting for a free buffer?
+    is_awaited: bool,
+}
+
+impl Sender {
+    pub fn start(
+        transport: &mut dyn Transport,
+        settings: &Settings,
+        pair: u16,
+    ) -> Result<Self, StartError> {
+        let size_max = VIRTIO_QUEUE_ENTRIES_MAX as u16;
+        let mut queue = Queue::start(
+            transport,
+            2 * pair + 1,
+            size_max,
+            settings.has_event_index(),
+        )?;
+        // Buffers are reclaimed when they are needed, so no interrupts.
+        queue.refuse_interrupts();
+        Ok(Self {
+            held: Held::new(usize::from(queue.size())),
+            queue,
+            tails: VecDeque::new(),
+            is_awaited: false,
+        })
+    }
+
+    pub const fn is_full(&self) -> bool {
+        self.queue.space() == 0
+    }
+
+    /// Would half of the queue stay free for other frames?
+    pub fn can_gather(&self, tail: &[&[u8]]) -> bool {
+        let spare = self.queue.space().saturating_sub(self.queue.size() / 2);
+        tail.len() < PIECES_MAX.min(spare.into())
+            && tail
+                .iter()
+                .all(|it| !it.is_empty() && device_address_of(it).is_some())
+    }
+
+    /// Adds a frame, of the port or of another owner, unless there is no room.
+    #[inline]
+    pub fn send(&mut self, frame: Frame, owner: Option<u8>) -> Result<(), Frame> {
+        let marks = owner.map_or(0, |owner| u32::from(owner) << OWNER_SHIFT | BORROWED);
+        self.add(frame, &mut [Piece::default()], marks).map(|_| ())
+    }
+
+    pub fn send_gathered(&mut self, headers: Frame, tail: &[&[u8]]) -> Result<(), Frame> {
+        let mut pieces = [Piece::default(); PIECES_MAX];
+        for (index, bytes) in tail.iter().enumerate() {
+            let Some((piece, address)) = pieces.get_mut(index + 1).zip(device_address_of(bytes))
+            else {
+                return Err(headers);
+            };
+            (piece.device_address, piece.bytes) = (address, bytes.len() as u32);
+        }
+        let token = self.add(headers, &mut pieces[..=tail.len()], GATHERED)?;
+        self.tails
+            .extend(tail.iter().map(|it| (token, it.as_ptr().addr())));
+        Ok(())
+    }
+
+    /// The frame becomes the first of the pieces.
+    #[inline]
+    fn add(&mut self, mut frame: Frame, pieces: &mut [Piece], marks: u32) -> Result<u32, Frame> {
+        let (window, offload) = (frame.window(), frame.pending);
+        let front = frame.buffer_mut().bytes_mut()[..window.start].last_chunk_mut();
+        let Some(front) = front.filter(|_| usize::from(self.queue.space()) >= pieces.len()) else {
+            return Err(frame);
+        };
+        header::emit(front, offload);
+        let (buffer, start) = (frame.into_buffer(), window.start - header::BYTES);
+        pieces[0] = Piece {
+            device_address: buffer.device_address() + start as u64,
+            bytes: (window.end - start) as u32,
+        };
+        let token = marks
+            | self
+                .held
+                .keep(buffer)
+                .map_err(|it| Frame::new(it, window))?;
+        let added = self.queue.add(pieces, &[], token);
+        invariant!(added.is_ok(), "a queue with space refuses a frame");
+        Ok(token)
+    }
+
+    /// The device does not need the memory of a frame any more.
+    #[inline]
+    fn release(&mut self, token: u32, frames: &mut Frames) {
+        let Some(buffer) = self.held.give_up(token % BORROWED) else {
+            return;
+        };
+        if token & BORROWED != 0 {
+            let owner = (token >> OWNER_SHIFT) as u8;
+            return frames.borrowed.push((owner, Frame::new(buffer, 0..0)));
+        }
+        frames.put(buffer);
+        if token & GATHERED != 0 {
+            let first = self.tails.iter().take_while(|it| it.0 != token).count();
+            let count = self
+                .tails
+                .range(first..)
+                .take_while(|it| it.0 == token)
+                .count();
+            let read = self.tails.drain(first..first + count);
+            frames.gathered.extend(read.map(|(_, address)| address));
+        }
+    }
+
+    /// Publishes all added frames and notifies the device.
+    pub fn flush(&mut self, transport: &mut dyn Transport) {
+        self.queue.flush(transport);
+    }
+
+    /// Reclaims the buffers of sent frames.
+    pub fn reclaim(&mut self, frames: &mut Frames) -> Result<(), ProtocolError> {
+        while let Some(used) = self.queue.pop()? {
+            self.release(used.token, frames);
+        }
+        Ok(())
+    }
+
+    /// Sets whether the stack waits for a free buffer.
+    pub const fn set_awaited(&mut self, is_awaited: bool) {
+        self.is_awaited = is_awaited;
+    }
+
+    /// If the stack waits, enables an interrupt for when half of the pending frames are sent;
+    /// true if they are already.
+    pub fn rest(&mut self) -> Result<bool, ProtocolError> {
+        if !self.is_awaited || self.queue.in_flight() == 0 {
+            return Ok(false);
+        }
+        let half = self.queue.in_flight().div_ceil(2);
+        let has_more = self.queue.want_interrupt_after(half)?;
+        self.is_awaited = !has_more;
+        Ok(has_more)
+    }
+
+    /// Takes all buffers back from a device that cannot reach them any more.
+    pub fn drain(&mut self, frames: &mut Frames) {
+        while let Some(token) = self.queue.drain() {
+            self.release(token, frames);
+        }
+    }
+
+    pub const fn view(&self) -> QueueView {
+        self.queue.view()
+    }
+}

@@ -1,0 +1,452 @@
+//! A split virtqueue (virtio 1.2, 2.7).
+//!
+//! Nothing that the device can write to is trusted: the driver keeps its own record of the
+//! descriptors in flight, their chains and their lengths.
+//! Invariant: a chain is in flight from `add` until `pop` or `drain` returns its token.
+
+use super::protocol_error::ProtocolError;
+use super::transport::{QueuePlaces, StartError, Transport};
+use alloc::boxed::Box;
+use alloc::vec;
+use core::sync::atomic::{Ordering::SeqCst, fence};
+use rayos_base::fixed::Full;
+use rayos_base::limits::VIRTIO_QUEUE_ENTRIES_MAX;
+use rayos_platform::memory::{MemoryError, SharedMemory};
+
+const DESCRIPTOR_BYTES: usize = 16;
+const USED_BYTES: usize = 8;
+const NEXT: u16 = 1;
+const WRITABLE: u16 = 2;
+/// In the available ring: the device need not interrupt.
+const NO_INTERRUPT: u16 = 1;
+/// In the used ring: the driver need not notify.
+const NO_NOTIFY: u16 = 1;
+
+/// A contiguous piece of memory of a request.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Piece {
+    pub device_address: u64,
+    pub bytes: u32,
+}
+
+/// A completed request.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Used {
+    /// The token given to `add`.
+    pub token: u32,
+    /// The number of bytes written, at most what was offered.
+    pub bytes: u32,
+}
+
+/// The driver's own record of a descriptor.
+#[derive(Clone, Copy, Default)]
+struct Slot {
+    /// The next one in its chain or in the free list.
+    next: u16,
+    /// The number of descriptors in the chain that starts here; 0 if none does.
+    chain: u16,
+    token: u32,
+    /// The number of device-writable bytes in the chain.
+    offered: u32,
+}
+
+/// The counters of a queue.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct QueueView {
+    pub index: u16,
+    pub size: u16,
+    pub in_flight: u16,
+    pub added: u64,
+    pub used: u64,
+    /// How often the device was notified.
+    pub notifications: u64,
+    /// Requests refused for lack of descriptors.
+    pub refused: u64,
+}
+
+pub struct Queue {
+    index: u16,
+    size: u16,
+    mask: u16,
+    has_event_index: bool,
+    memory: SharedMemory,
+    available: usize,
+    used: usize,
+    slots: Box<[Slot]>,
+    free_head: u16,
+    free: u16,
+    in_flight: u16,
+    /// The next index of the available ring.
+    next_available: u16,
+    /// The published index of the available ring.
+    published: u16,
+    /// The next index of the used ring.
+    next_used: u16,
+    /// The last used index that was read.
+    seen_used: u16,
+    wants_interrupts: bool,
+    /// Is it an error if the device reports more bytes than were offered?
+    checks_lengths: bool,
+    counts: QueueView,
+}
+
+impl Queue {
+    /// Creates a queue of `size` entries, a power of two; it is not set up in the device yet.
+    pub fn new(index: u16, size: u16, has_event_index: bool) -> Result<Self, MemoryError> {
+        invariant!(
+            size.is_power_of_two() && usize::from(size) <= VIRTIO_QUEUE_ENTRIES_MAX,
+            "a queue of {size} entries"
+        );
+        let count = usize::from(size);
+        let available = DESCRIPTOR_BYTES * count;
+        // Offset by four bytes, so that each ring element is one aligned word.
+        let used = (available + 6 + 2 * count).next_multiple_of(64) + 4;
+        let memory = SharedMemory::allocate(used + 6 + USED_BYTES * count)?;
+        let mut queue = Self {
+            index,
+            size,
+            mask: size - 1,
+            has_event_index,
+            memory,
+            available,
+            used,
+            slots: vec![Slot::default(); count].into_boxed_slice(),
+            free_head: 0,
+            free: size,
+            in_flight: 0,
+            next_available: 0,
+            published: 0,
+            next_used: 0,
+            seen_used: 0,
+            wants_interrupts: true,
+            checks_lengths: true,
+            counts: QueueView {
+                index,
+                size,
+                ..QueueView::default()
+            },
+        };
+        queue.empty();
+        Ok(queue)
+    }
+
+    /// Creates and sets up queue `index`, as large as the device offers and at most `size_max`.
+    pub fn start(
+        transport: &mut dyn Transport,
+        index: u16,
+        size_max: u16,
+        has_event_index: bool,
+    ) -> Result<Self, StartError> {
+        let size = usable_size(transport, index, size_max)?;
+        let mut queue = Self::new(index, size, has_event_index)?;
+        queue.restart(transport)?;
+        Ok(queue)
+    }
+
+    /// For devices that wrongly report read bytes as written.
+    pub fn tolerate_lengths(&mut self) {
+        self.checks_lengths = false;
+    }
+
+    /// Sets up the emptied queue in a device that was reset.
+    pub fn restart(&mut self, transport: &mut dyn Transport) -> Result<(), StartError> {
+        if usable_size(transport, self.index, self.size)? != self.size {
+            return Err(StartError::NoQueue(self.index));
+        }
+        self.empty();
+        transport.start_queue(self.index, &self.places())
+    }
+
+    pub fn places(&self) -> QueuePlaces {
+        let start = self.memory.device_address();
+        QueuePlaces {
+            size: self.size,
+            descriptors: start,
+            available: start + self.available as u64,
+            used: start + self.used as u64,
+        }
+    }
+
+    /// The shared memory, for fake devices.
+    pub const fn memory(&self) -> &SharedMemory {
+        &self.memory
+    }
+
+    pub const fn size(&self) -> u16 {
+        self.size
+    }
+
+    /// Free descriptors.
+    pub const fn space(&self) -> u16 {
+        self.free
+    }
+
+    /// Requests in flight.
+    pub const fn in_flight(&self) -> u16 {
+        self.in_flight
+    }
+
+    pub const fn view(&self) -> QueueView {
+        QueueView {
+            in_flight: self.in_flight,
+            ..self.counts
+        }
+    }
+
+    /// Adds a request: device-readable pieces first, then device-writable ones. The device sees
+    /// it after `publish`; the token comes back with the completion.
+    #[inline]
+    pub fn add(&mut self, readable: &[Piece], writable: &[Piece], token: u32) -> Result<(), Full> {
+        let count = readable.len() + writable.len();
+        if count == 0 || count > usize::from(self.free) {
+            self.counts.refused += 1;
+            return Err(Full);
+        }
+        let head = self.free_head;
+        let mut place = head;
+        for (number, piece) in readable.iter().chain(writable).enumerate() {
+            let next = self.slots[usize::from(place)].next;
+            let mut flags = 0;
+            if number >= readable.len() {
+                flags |= WRITABLE;
+            }
+            if number + 1 < count {
+                flags |= NEXT;
+            }
+            self.describe(place, piece, flags, next);
+            place = next;
+        }
+        let offered = writable.iter().map(|piece| piece.bytes);
+        let slot = &mut self.slots[usize::from(head)];
+        slot.chain = count as u16;
+        slot.token = token;
+        slot.offered = offered.fold(0, u32::saturating_add);
+        self.free_head = place;
+        self.free -= count as u16;
+        self.in_flight += 1;
+        let entry = usize::from(self.next_available & self.mask);
+        self.memory.write_u16(self.available + 4 + 2 * entry, head);
+        self.next_available = self.next_available.wrapping_add(1);
+        self.counts.added += 1;
+        Ok(())
+    }
+
+    #[inline]
+    fn describe(&self, place: u16, piece: &Piece, flags: u16, next: u16) {
+        let at = DESCRIPTOR_BYTES * usize::from(place);
+        let length_flags_next =
+            u64::from(piece.bytes) | u64::from(flags) << 32 | u64::from(next) << 48;
+        self.memory.write_u64(at, piece.device_address);
+        self.memory.write_u64(at + 8, length_flags_next);
+    }
+
+    /// Publishes all added requests; true if the device wants a notification.
+    pub fn publish(&mut self) -> bool {
+        let (old, new) = (self.published, self.next_available);
+        if old == new {
+            return false;
+        }
+        self.memory.release_u16(self.available + 2, new);
+        self.published = new;
+        // The index must be visible before the notification flag is read; otherwise both sides
+        // could wait for each other.
+        fence(SeqCst);
+        match self.has_event_index {
+            true => {
+                let event = self
+                    .memory
+                    .read_u16(self.used + 4 + USED_BYTES * self.entries());
+                is_passed(event, old, new)
+            }
+            false => self.memory.read_u16(self.used) & NO_NOTIFY == 0,
+        }
+    }
+
+    /// Publishes, and notifies the device if it wants that.
+    pub fn flush(&mut self, transport: &mut dyn Transport) {
+        self.flush_as(transport, [self.index]);
+    }
+
+    /// If the device wants a notification, it gets one for each of these queues.
+    pub fn flush_as(
+        &mut self,
+        transport: &mut dyn Transport,
+        queues: impl IntoIterator<Item = u16>,
+    ) {
+        if self.publish() {
+            self.counts.notifications += 1;
+            queues.into_iter().for_each(|it| transport.notify(it));
+        }
+    }
+
+    /// The next completed request.
+    #[inline]
+    pub fn pop(&mut self) -> Result<Option<Used>, ProtocolError> {
+        if self.next_used == self.seen_used && !self.look()? {
+            return Ok(None);
+        }
+        let at = self.used + 4 + USED_BYTES * usize::from(self.next_used & self.mask);
+        let element = self.memory.read_u64(at);
+        let (id, bytes) = (element as u32, (element >> 32) as u32);
+        if id >= u32::from(self.size) {
+            return Err(ProtocolError::UsedId {
+                queue: self.index,
+                id,
+            });
+        }
+        let slot = self.slots[id as usize];
+        if slot.chain == 0 {
+            return Err(ProtocolError::UsedIdle {
+                queue: self.index,
+                id,
+            });
+        }
+        if bytes > slot.offered && self.checks_lengths {
+            return Err(ProtocolError::UsedLength {
+                queue: self.index,
+                bytes,
+                offered: slot.offered,
+            });
+        }
+        self.next_used = self.next_used.wrapping_add(1);
+        self.release(id as u16);
+        self.counts.used += 1;
+        Ok(Some(Used {
+            token: slot.token,
+            bytes: bytes.min(slot.offered),
+        }))
+    }
+
+    /// Reads the used index; true if there is something new.
+    fn look(&mut self) -> Result<bool, ProtocolError> {
+        let index = self.memory.acquire_u16(self.used + 2);
+        let ahead = index.wrapping_sub(self.next_used);
+        if ahead > self.in_flight {
+            return Err(ProtocolError::UsedIndex {
+                queue: self.index,
+                index,
+                last: self.next_used,
+                in_flight: self.in_flight,
+            });
+        }
+        self.seen_used = index;
+        Ok(ahead > 0)
+    }
+
+    /// Enables the interrupt for the next completion; true if one has arrived meanwhile, which
+    /// must be popped first.
+    pub fn want_interrupt(&mut self) -> Result<bool, ProtocolError> {
+        self.wants_interrupts = true;
+        match self.has_event_index {
+            true => {
+                let at = self.available + 4 + 2 * self.entries();
+                self.memory.write_u16(at, self.next_used);
+            }
+            false => self.memory.write_u16(self.available, 0),
+        }
+        // The flag must be visible before the ring is checked; otherwise a completion could be
+        // missed.
+        fence(SeqCst);
+        self.look()
+    }
+
+    /// Disables interrupts while the queue is polled anyway.
+    pub fn refuse_interrupts(&mut self) {
+        if self.wants_interrupts {
+            self.wants_interrupts = false;
+            match self.has_event_index {
+                // An index in the past is reached only after 65,536 completions.
+                true => {
+                    let at = self.available + 4 + 2 * self.entries();
+                    self.memory.write_u16(at, self.next_used.wrapping_sub(1));
+                }
+                false => self.memory.write_u16(self.available, NO_INTERRUPT),
+            }
+        }
+    }
+
+    /// Enables the interrupt for when `count` (at least one) completions are there; true if
+    /// they are already. Devices without an event index interrupt for each.
+    pub fn want_interrupt_after(&mut self, count: u16) -> Result<bool, ProtocolError> {
+        if !self.has_event_index || count <= 1 {
+            return self.want_interrupt();
+        }
+        self.wants_interrupts = true;
+        let event = self.next_used.wrapping_add(count - 1);
+        let at = self.available + 4 + 2 * self.entries();
+        self.memory.write_u16(at, event);
+        fence(SeqCst);
+        self.look()?;
+        Ok(self.seen_used.wrapping_sub(self.next_used) >= count)
+    }
+
+    const fn entries(&self) -> usize {
+        self.size as usize
+    }
+
+    /// Returns the chain at `head` to the free list.
+    fn release(&mut self, head: u16) {
+        let chain = self.slots[usize::from(head)].chain;
+        let mut last = head;
+        for _ in 1..chain {
+            last = self.slots[usize::from(last)].next;
+        }
+        self.slots[usize::from(head)].chain = 0;
+        self.slots[usize::from(last)].next = self.free_head;
+        self.free_head = head;
+        self.free += chain;
+        self.in_flight -= 1;
+    }
+
+    /// Takes back one unfinished request after the device was reset.
+    pub fn drain(&mut self) -> Option<u32> {
+        let head = self.slots.iter().position(|slot| slot.chain > 0)?;
+        let token = self.slots[head].token;
+        self.release(head as u16);
+        Some(token)
+    }
+
+    /// Clears the queue. Call `drain` first, because requests in flight are forgotten.
+    fn empty(&mut self) {
+        self.memory.fill_with_zeroes();
+        for (place, slot) in self.slots.iter_mut().enumerate() {
+            *slot = Slot {
+                next: (place as u16 + 1) & self.mask,
+                ..Slot::default()
+            };
+        }
+        self.free_head = 0;
+        self.free = self.size;
+        self.in_flight = 0;
+        self.next_available = 0;
+        self.published = 0;
+        self.next_used = 0;
+        self.seen_used = 0;
+        self.wants_interrupts = true;
+    }
+}
+
+/// Was the index `event` passed on the way from `old` to `new`?
+const fn is_passed(event: u16, old: u16, new: u16) -> bool {
+    new.wrapping_sub(event).wrapping_sub(1) < new.wrapping_sub(old)
+}
+
+/// The size of the queue: what the device offers, rounded down to a power of two.
+fn usable_size(
+    transport: &mut dyn Transport,
+    index: u16,
+    size_max: u16,
+) -> Result<u16, StartError> {
+    if index >= transport.queues() {
+        return Err(StartError::NoQueue(index));
+    }
+    let offered = transport.queue_size_max(index);
+    match offered {
+        0 => Err(StartError::NoQueue(index)),
+        _ if !offered.is_power_of_two() => Err(StartError::Protocol(ProtocolError::Field {
+            name: "queue size",
+            value: u64::from(offered),
+        })),
+        _ => Ok(offered.min(size_max).min(VIRTIO_QUEUE_ENTRIES_MAX as u16)),
+    }
+}

@@ -1,0 +1,122 @@
+//! The virtio transport: how a driver accesses its device on any bus.
+
+use super::protocol_error::ProtocolError;
+use alloc::boxed::Box;
+use core::fmt;
+use rayos_platform::memory::MemoryError;
+
+/// The addresses of the three parts of a queue.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct QueuePlaces {
+    pub size: u16,
+    pub descriptors: u64,
+    pub available: u64,
+    pub used: u64,
+}
+
+/// The registers of a virtio device (virtio 1.2, 4.1.4). No call waits.
+pub trait Transport: Send {
+    /// The device ID: 1 is a network card, 2 a disk.
+    fn kind(&self) -> u16;
+    fn offered_features(&mut self) -> u64;
+    fn accept_features(&mut self, features: u64);
+    /// `STATUS_GONE` if the device is gone.
+    fn status(&mut self) -> u8;
+    fn set_status(&mut self, status: u8);
+    /// The number of queues.
+    fn queues(&mut self) -> u16;
+    /// The largest supported size of a queue; 0 if it does not exist.
+    fn queue_size_max(&mut self, queue: u16) -> u16;
+    /// Sets up a queue and its interrupt.
+    fn start_queue(&mut self, queue: u16, places: &QueuePlaces) -> Result<(), StartError>;
+    /// Notifies the device about a queue, which must have been set up.
+    fn notify(&mut self, queue: u16);
+    /// Another handle, which can notify the queues that are set up by now.
+    fn duplicate(&self) -> Box<dyn Transport>;
+    /// The size of the device-specific configuration.
+    fn config_bytes(&self) -> usize;
+    /// Reads a byte of the configuration; all ones beyond its end.
+    fn config_u8(&mut self, offset: usize) -> u8;
+    fn config_u16(&mut self, offset: usize) -> u16;
+    fn config_u32(&mut self, offset: usize) -> u32;
+    fn write_config_u8(&mut self, offset: usize, value: u8);
+    fn write_config_u32(&mut self, offset: usize, value: u32);
+    /// Incremented whenever the configuration changes.
+    fn config_generation(&mut self) -> u8;
+}
+
+/// A transport as the device table has it.
+pub trait Linked: Transport {
+    /// Reads and acknowledges the interrupt status: bit 0 for a queue, bit 1 for the
+    /// configuration.
+    fn take_interrupt_cause(&self) -> u8;
+}
+
+/// Why a device could not be started.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum StartError {
+    /// It lacks something that its driver needs.
+    Lacks(&'static str),
+    /// It rejected the negotiated features.
+    FeaturesRefused,
+    /// It does not complete its reset.
+    ResetHangs,
+    /// A required queue is missing.
+    NoQueue(u16),
+    Memory(MemoryError),
+    /// The limit on devices of this type is reached.
+    TooMany(&'static str),
+    Protocol(ProtocolError),
+    /// It was removed.
+    Gone,
+}
+
+impl From<MemoryError> for StartError {
+    fn from(error: MemoryError) -> Self {
+        Self::Memory(error)
+    }
+}
+
+impl From<ProtocolError> for StartError {
+    fn from(error: ProtocolError) -> Self {
+        Self::Protocol(error)
+    }
+}
+
+impl fmt::Display for StartError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Lacks(what) => write!(f, "the device lacks {what}"),
+            Self::FeaturesRefused => f.write_str("feature negotiation failed"),
+            Self::ResetHangs => f.write_str("the device does not complete its reset"),
+            Self::NoQueue(queue) => write!(f, "the device has no queue {queue}"),
+            Self::Memory(error) => error.fmt(f),
+            Self::TooMany(limit) => {
+                write!(f, "too many devices of this type; see {limit} in limits")
+            }
+            Self::Protocol(error) => write!(f, "protocol error: {error}"),
+            Self::Gone => f.write_str("the device is gone"),
+        }
+    }
+}
+
+/// Inconsistent reads of the configuration before it counts as a protocol error.
+const TORN_READS_MAX: usize = 8;
+
+/// Reads several fields of the configuration consistently (2.5.1).
+pub fn read_config<T>(
+    transport: &mut dyn Transport,
+    mut read: impl FnMut(&mut dyn Transport) -> T,
+) -> Result<T, ProtocolError> {
+    for _ in 0..TORN_READS_MAX {
+        let before = transport.config_generation();
+        let value = read(transport);
+        if transport.config_generation() == before {
+            return Ok(value);
+        }
+    }
+    Err(ProtocolError::Field {
+        name: "config generation",
+        value: TORN_READS_MAX as u64,
+    })
+}

@@ -1,0 +1,234 @@
+//! VMware's network card, revision 1, with one queue in each direction.
+//!
+//! It has no specification but the header `vmxnet3_defs.h`, whose names the comments use.
+
+use crate::controller::card::{
+    MTU, PIECE_BYTES, RECEIVE_BYTES, RECEIVE_ENTRIES, Rings, SEND_ENTRIES, TcpOffload,
+};
+use crate::controller::{ControllerKind, Error, Host, PAGE_BYTES, Result, invalid};
+use alloc::boxed::Box;
+use rayos_platform::memory::SharedMemory;
+
+pub const KIND: ControllerKind = ControllerKind {
+    name: "vmxnet3",
+    drives: |it| (it.vendor, it.device) == (0x15ad, 0x07b0),
+    bars: &[0, 1],
+    uses_message_table: true,
+    run: |host| Box::pin(run(host)),
+    halt,
+};
+
+// In the first BAR.
+const MASK: usize = 0x000;
+const SEND_TAIL: usize = 0x600;
+const RECEIVE_TAIL: usize = 0x800;
+// In the second.
+const REVISIONS: [usize; 2] = [0x00, 0x08];
+const SHARED: usize = 0x10;
+const COMMAND: usize = 0x20;
+const ADDRESS: usize = 0x28;
+const EVENTS: usize = 0x40;
+
+const ACTIVATE: u32 = 0xcafe_0000;
+const QUIESCE: u32 = 0xcafe_0001;
+const RESET: u32 = 0xcafe_0002;
+const GET_LINK: u32 = 0xf00d_0002;
+const QUEUE_ERRORS: u32 = 3;
+
+// In the shared page.
+const EVENTS_AT: usize = 696;
+const QUEUES_AT: usize = 1024;
+const QUEUE_BYTES: usize = 256;
+
+const DESCRIPTOR_BYTES: usize = 16;
+/// Of the second receive ring, which must exist and stays empty.
+const SPARE_ENTRIES: usize = 32;
+const RECEIVED_ENTRIES: usize = RECEIVE_ENTRIES + SPARE_ENTRIES;
+
+struct Descriptors {
+    receive: SharedMemory,
+    received: SharedMemory,
+    send: SharedMemory,
+    sent: SharedMemory,
+    /// The next completion in `sent`.
+    sent_at: usize,
+    /// The positions in `send` that the card has.
+    sending: core::ops::Range<usize>,
+}
+
+fn halt(host: &Host) {
+    host.bars[1].write_u32(COMMAND, QUIESCE);
+    host.bars[1].write_u32(COMMAND, RESET);
+}
+
+async fn run(host: &Host) -> Result {
+    let control = &host.bars[1];
+    let ask = |command| {
+        control.write_u32(COMMAND, command);
+        control.read_u32(COMMAND)
+    };
+    for register in REVISIONS {
+        if control.read_u32(register) & 1 == 0 {
+            return Err(Error::Lacks("revision 1"));
+        }
+        control.write_u32(register, 1);
+    }
+    halt(host);
+    host.allow_memory_access().await;
+    let shared = host.allocate(PAGE_BYTES)?;
+    let descriptors = describe(host, &shared)?;
+    control.write_u32(SHARED, shared.device_address() as u32);
+    control.write_u32(SHARED + 8, (shared.device_address() >> 32) as u32);
+    if let status @ 1.. = ask(ACTIVATE) {
+        return invalid("activation status", status);
+    }
+    host.write(MASK, 0);
+    host.offer_card(
+        Box::new(descriptors),
+        control.read_u32(ADDRESS),
+        control.read_u32(ADDRESS + 8),
+    )?;
+    while !host.is_powering_off.get() {
+        let events = shared.read_u32(EVENTS_AT);
+        if events & QUEUE_ERRORS != 0 {
+            return invalid("queue error event", events);
+        }
+        if events != 0 || !host.is_link_up.get() {
+            control.write_u32(EVENTS, events);
+            host.is_link_up.set(ask(GET_LINK) & 1 != 0);
+        }
+        host.turn().await;
+    }
+    Ok(())
+}
+
+/// Fills in `Vmxnet3_DriverShared` and the descriptions of both queues.
+fn describe(host: &Host, shared: &SharedMemory) -> Result<Descriptors> {
+    for (at, value) in [
+        (0, 0xbabe_fee1),             // magic
+        (12, 2),                      // gosBits: 64
+        (16, 1),                      // vmxnet3RevSpt
+        (20, 1),                      // uptVerSpt
+        (52, 2 * QUEUE_BYTES as u32), // queueDescLen
+        (56, MTU as u32),             // mtu
+        (60, 0x0101_0001),            // maxNumRxSG, numTxQueues, numRxQueues
+        (80, 1 << 8),                 // numIntrs
+        (120, 0x1d),                  // rxMode: all frames
+    ] {
+        shared.write_u32(at, value);
+    }
+    shared.write_u64(40, shared.device_address() + QUEUES_AT as u64);
+    // vfTable: all VLANs.
+    shared.write_bytes(136, &[0xff; 512]);
+    let ring = |queue: usize, index: usize, entries: usize, entry_bytes: usize| -> Result<_> {
+        let (memory, at) = (
+            host.allocate(entries * entry_bytes)?,
+            QUEUES_AT + queue * QUEUE_BYTES,
+        );
+        shared.write_u64(at + 16 + 8 * index, memory.device_address());
+        shared.write_u32(at + 56 + 4 * index, entries as u32);
+        Ok(memory)
+    };
+    // The ring for copies of headers must exist, too.
+    ring(0, 1, SEND_ENTRIES, 128)?;
+    ring(1, 1, SPARE_ENTRIES, DESCRIPTOR_BYTES)?;
+    Ok(Descriptors {
+        send: ring(0, 0, SEND_ENTRIES, DESCRIPTOR_BYTES)?,
+        sent: ring(0, 2, SEND_ENTRIES, DESCRIPTOR_BYTES)?,
+        receive: ring(1, 0, RECEIVE_ENTRIES, DESCRIPTOR_BYTES)?,
+        received: ring(1, 2, RECEIVED_ENTRIES, DESCRIPTOR_BYTES)?,
+        sent_at: 0,
+        sending: 0..0,
+    })
+}
+
+/// Where a position is in its ring, and the generation bit that makes it valid.
+const fn locate(at: usize, entries: usize) -> (usize, u16) {
+    (at % entries * DESCRIPTOR_BYTES, !(at / entries) as u16 & 1)
+}
+
+/// Where the completion at this position is, once the card has written it.
+fn completion(ring: &SharedMemory, at: usize, entries: usize) -> Option<usize> {
+    let (place, generation) = locate(at, entries);
+    (ring.acquire_u16(place + 14) >> 15 == generation).then_some(place)
+}
+
+impl Rings for Descriptors {
+    fn add_buffer(&self, at: usize, address: u64) {
+        let (place, generation) = locate(at, RECEIVE_ENTRIES);
+        self.receive.write_u64(place, address);
+        self.receive.write_u16(place + 8, RECEIVE_BYTES as u16);
+        self.receive.release_u16(place + 10, generation << 15);
+    }
+
+    fn publish_buffers(&self, host: &Host, end: usize) {
+        host.write(RECEIVE_TAIL, (end % RECEIVE_ENTRIES) as u32);
+    }
+
+    fn received(&mut self, at: usize) -> Result<Option<usize>> {
+        let Some(place) = completion(&self.received, at, RECEIVED_ENTRIES) else {
+            return Ok(None);
+        };
+        let (index, length) = (
+            self.received.read_u16(place),
+            self.received.read_u16(place + 8),
+        );
+        if usize::from(index & 0xfff) != at % RECEIVE_ENTRIES {
+            return invalid("received descriptor", index & 0xfff);
+        }
+        // sop and eop, and no err.
+        let is_whole = index >> 14 == 3 && length & 1 << 14 == 0;
+        Ok(Some(if is_whole {
+            usize::from(length & 0x3fff)
+        } else {
+            0
+        }))
+    }
+
+    fn add_frame(
+        &mut self,
+        at: usize,
+        (address, bytes): (u64, usize),
+        tcp: Option<TcpOffload>,
+    ) -> usize {
+        // msscof, and hlen with om.
+        let (size, offload) = match tcp {
+            None => (0, 0),
+            Some(it) if it.segment_bytes == 0 => (it.tcp + 16, it.tcp | 2 << 10),
+            Some(it) => (it.segment_bytes, it.payload | 3 << 10),
+        };
+        let count = bytes.div_ceil(PIECE_BYTES);
+        // The card may begin as soon as the first descriptor is valid.
+        for index in (0..count).rev() {
+            let (place, generation) = locate(at + index, SEND_ENTRIES);
+            let start = index * PIECE_BYTES;
+            let last = if index + 1 == count { 3 << 12 } else { 0 };
+            self.send.write_u64(place, address + start as u64);
+            self.send.write_u32(place + 12, offload | last);
+            self.send.write_u16(place + 10, (size << 2) as u16);
+            self.send.release_u16(
+                place + 8,
+                (bytes - start).min(PIECE_BYTES) as u16 | generation << 14,
+            );
+        }
+        self.sending.end = at + count;
+        self.sending.end
+    }
+
+    fn publish_frames(&self, host: &Host, end: usize) {
+        host.write(SEND_TAIL, (end % SEND_ENTRIES) as u32);
+    }
+
+    fn is_sent(&mut self, end: usize) -> Result<bool> {
+        while let Some(place) = completion(&self.sent, self.sent_at, SEND_ENTRIES) {
+            let index = self.sent.read_u16(place) & 0xfff;
+            let before = usize::from(index).wrapping_sub(self.sending.start) % SEND_ENTRIES;
+            if before >= self.sending.len() {
+                return invalid("sent descriptor", index);
+            }
+            self.sending.start += before + 1;
+            self.sent_at += 1;
+        }
+        Ok(end <= self.sending.start)
+    }
+}

@@ -1,0 +1,250 @@
+//! What each key does.
+
+use super::completion::{self, Completion};
+use super::{Complete, Event, LineEditor, Paste, Pen, Reach, Refusal, Towards};
+use crate::keys::Key;
+use rayos_base::fixed::Text;
+use rayos_base::limits::LINE_MAX;
+use rayos_base::time::Instant;
+
+impl LineEditor {
+    pub(super) fn on_key(
+        &mut self,
+        key: Key,
+        complete: &dyn Complete,
+        pen: &mut Pen<'_>,
+    ) -> Option<Event> {
+        if self.is_over {
+            self.begin_line();
+        }
+        let had_rung = core::mem::take(&mut self.has_rung);
+        let had_bytes = self.buffer.text().len();
+        let had_refused = self.view.refused_characters;
+        let event = match key {
+            Key::Control('c') => Some(self.interrupt(pen)),
+            _ if self.paste.is_some() => self.on_pasted_key(key, pen),
+            _ => self.on_typed_key(key, complete, pen),
+        };
+        if self.has_rung && !had_rung {
+            pen.bell();
+        }
+        if self.buffer.text().len() < had_bytes {
+            self.is_overlong = false;
+        }
+        // A megabyte that finds no room changes nothing and must not cost a redraw a byte.
+        let is_unchanged =
+            self.view.refused_characters > had_refused && self.buffer.text().len() == had_bytes;
+        if event.is_none() && !is_unchanged {
+            self.show(pen);
+        }
+        event
+    }
+
+    fn on_typed_key(
+        &mut self,
+        key: Key,
+        complete: &dyn Complete,
+        pen: &mut Pen<'_>,
+    ) -> Option<Event> {
+        let is_list_next = core::mem::take(&mut self.is_list_next);
+        if self.search.is_some() && !self.on_search_key(key) {
+            return None;
+        }
+        match key {
+            Key::Char(character) => self.insert(character),
+            Key::Enter => return Some(self.end_line(pen)),
+            Key::Control('d') if self.buffer.is_empty() => {
+                self.leave_row(pen);
+                return Some(Event::EndOfInput);
+            }
+            Key::Control('l') => {
+                self.size.retry();
+                self.size.ask(pen);
+                return Some(Event::ClearScreen);
+            }
+            Key::Tab if is_list_next => self.list(complete, pen),
+            Key::Tab => self.complete(complete),
+            Key::Up | Key::Control('p') => self.recall_older(),
+            Key::Down | Key::Control('n') => self.recall_newer(),
+            Key::Control('r') => self.begin_search(),
+            Key::PasteStart => self.begin_paste(),
+            _ => self.edit(key),
+        }
+        None
+    }
+
+    /// Keys that only move the cursor or take something out of the line.
+    fn edit(&mut self, key: Key) {
+        use Reach::{All, Chunk, Cluster, Word};
+        use Towards::{End, Start};
+        let buffer = &mut self.buffer;
+        let has_changed = match key {
+            Key::Left | Key::Control('b') => return self.go(Start, Cluster),
+            Key::Right | Key::Control('f') => return self.go(End, Cluster),
+            Key::WordLeft | Key::Alt('b') => return self.go(Start, Word),
+            Key::WordRight | Key::Alt('f') => return self.go(End, Word),
+            Key::Home | Key::Control('a') => return self.go(Start, All),
+            Key::End | Key::Control('e') => return self.go(End, All),
+            Key::Backspace => buffer.remove(Start, Cluster),
+            Key::Delete | Key::Control('d') => buffer.remove(End, Cluster),
+            Key::Control('k') => buffer.cut(End, All),
+            Key::Control('u') => buffer.cut(Start, All),
+            Key::Control('w') => buffer.cut(Start, Chunk),
+            Key::Alt('\x7f') => buffer.cut(Start, Word),
+            Key::Alt('d') => buffer.cut(End, Word),
+            Key::Control('y') => buffer.paste().is_ok(),
+            Key::Control('t') => buffer.swap(),
+            _ => {
+                self.view.ignored_keys += 1;
+                return;
+            }
+        };
+        if has_changed {
+            self.recall = None;
+        } else {
+            self.has_rung = true;
+        }
+    }
+
+    fn go(&mut self, towards: Towards, reach: Reach) {
+        let has_moved = self.buffer.go(towards, reach);
+        // Who is at the end already wanted to be there.
+        self.has_rung |= !has_moved && reach != Reach::All;
+    }
+
+    fn insert(&mut self, character: char) {
+        let fits = self.buffer.text().len() + character.len_utf8() <= LINE_MAX;
+        self.is_overlong |= !fits;
+        if !self.is_overlong && self.buffer.insert_char(character).is_ok() {
+            self.recall = None;
+        } else {
+            self.view.refused_characters += 1;
+            self.has_rung = true;
+        }
+    }
+
+    pub(super) const fn begin_paste(&mut self) {
+        self.paste = Some(Paste {
+            has_line_end: false,
+            over_at: Instant::FAR_FUTURE,
+        });
+    }
+
+    /// Text that is pasted runs nothing: its lines are kept, its tabs become blanks.
+    fn on_pasted_key(&mut self, key: Key, pen: &mut Pen<'_>) -> Option<Event> {
+        let character = match key {
+            Key::Char(character) => character,
+            Key::Tab => ' ',
+            Key::Enter => {
+                let has_text = !self.buffer.before_cursor().is_empty();
+                if let Some(paste) = &mut self.paste {
+                    paste.has_line_end |= has_text;
+                }
+                return None;
+            }
+            Key::PasteEnd => {
+                self.paste = None;
+                return None;
+            }
+            _ => {
+                self.view.ignored_keys += 1;
+                return None;
+            }
+        };
+        let paste = self.paste.as_mut();
+        if paste.is_some_and(|paste| core::mem::take(&mut paste.has_line_end)) {
+            self.keep_line(pen);
+        }
+        self.insert(character);
+        None
+    }
+
+    /// What stands before the cursor is a line of its own, which waits for Enter above.
+    fn keep_line(&mut self, pen: &mut Pen<'_>) {
+        let rest: Text<LINE_MAX> = Text::cut_from(self.buffer.after_cursor());
+        self.buffer.remove(Towards::End, Reach::All);
+        self.show(pen);
+        pen.new_row();
+        self.display.on_new_row();
+        let is_whole = !core::mem::take(&mut self.is_overlong);
+        self.pasted.keep(self.buffer.text(), is_whole);
+        self.buffer.set(&rest);
+        self.buffer.set_cursor(0);
+    }
+
+    fn complete(&mut self, complete: &dyn Complete) {
+        match completion::extend(&mut self.buffer, complete) {
+            Completion::Extended => self.recall = None,
+            Completion::Ambiguous => {
+                self.is_list_next = true;
+                self.has_rung = true;
+            }
+            Completion::Nothing => self.has_rung = true,
+            Completion::Waiting => {}
+        }
+    }
+
+    fn list(&mut self, complete: &dyn Complete, pen: &mut Pen<'_>) {
+        self.is_list_next = true;
+        let display = &mut self.display;
+        completion::look(self.buffer.before_cursor(), complete, |candidates| {
+            pen.new_row();
+            candidates.list(display.columns(), pen);
+            display.on_new_row();
+        });
+    }
+
+    fn interrupt(&mut self, pen: &mut Pen<'_>) -> Event {
+        self.paste = None;
+        self.pasted.clear();
+        self.display.go_to_end(pen);
+        pen.text("^C");
+        self.leave_row(pen);
+        self.buffer.set("");
+        Event::Interrupt
+    }
+
+    pub(super) fn end_line(&mut self, pen: &mut Pen<'_>) -> Event {
+        self.show(pen);
+        self.leave_row(pen);
+        if let Some(refusal) = self.refusal() {
+            self.is_overlong = false;
+            self.view.refused_lines += 1;
+            if refusal == Refusal::Damaged {
+                // Up brings it back to be mended.
+                self.history.add(self.buffer.text());
+            }
+            self.pasted.clear();
+            self.buffer.set("");
+            return Event::Refused(refusal);
+        }
+        if self.pasted.held() > 0 {
+            self.pasted.keep(self.buffer.text(), true);
+            self.pasted.run();
+            return Event::Pasted;
+        }
+        self.view.lines += 1;
+        self.history.add(self.buffer.text());
+        Event::Line
+    }
+
+    fn refusal(&self) -> Option<Refusal> {
+        let is_damaged = |text: &str| text.contains(char::REPLACEMENT_CHARACTER);
+        let is_paste = self.pasted.held() > 0;
+        if is_paste && (self.pasted.is_overlong() || self.is_overlong) {
+            Some(Refusal::PasteTooLong)
+        } else if self.is_overlong {
+            Some(Refusal::TooLong)
+        } else if is_damaged(self.buffer.text()) || is_paste && is_damaged(self.pasted.text()) {
+            Some(Refusal::Damaged)
+        } else {
+            None
+        }
+    }
+
+    fn leave_row(&mut self, pen: &mut Pen<'_>) {
+        pen.new_row();
+        self.display.on_new_row();
+        self.is_over = true;
+    }
+}

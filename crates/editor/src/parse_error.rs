@@ -1,0 +1,147 @@
+//! Syntax errors of a command line.
+
+use crate::filter::FILTER_NAMES;
+use core::fmt;
+use rayos_base::closest::closest;
+use rayos_base::fixed::Text;
+use rayos_base::limits::{FILTERS_MAX, LINE_COMMANDS_MAX, LINE_FILTERS_MAX, LINE_MAX, WORDS_MAX};
+
+/// As much of what was typed as an error repeats.
+pub type Shown = Text<32>;
+
+/// Positions are those of characters, from 1.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum ParseError {
+    TooLong {
+        bytes: usize,
+    },
+    TooManyTokens,
+    TooManyWords {
+        position: usize,
+    },
+    TooManyFilters,
+    TooManyCommands,
+    ControlCharacter {
+        position: usize,
+    },
+    UnclosedQuote {
+        quote: char,
+        position: usize,
+    },
+    NothingBehindBackslash {
+        position: usize,
+    },
+    /// Nothing but `--json` was typed.
+    NoCommand,
+    NoCommandBeforeBar {
+        position: usize,
+    },
+    NoFilter {
+        position: usize,
+    },
+    UnknownFilter {
+        name: Shown,
+        meant: Option<&'static str>,
+    },
+    FilterUsage {
+        usage: &'static str,
+    },
+    LimitNotANumber {
+        given: Shown,
+    },
+    WatchUsage,
+    WatchInWatch,
+    WatchSeconds {
+        given: Shown,
+    },
+}
+
+impl ParseError {
+    pub(crate) fn unknown_filter(name: &str) -> Self {
+        Self::UnknownFilter {
+            name: shown(name),
+            meant: closest(name, FILTER_NAMES),
+        }
+    }
+}
+
+impl fmt::Display for ParseError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::TooLong { bytes } => {
+                write!(f, "line too long: {bytes} bytes (at most {LINE_MAX})")
+            }
+            Self::TooManyTokens => f.write_str("too many words in one line; split it"),
+            Self::TooManyWords { position } => write!(
+                f,
+                "too many words from character {position} on (at most {WORDS_MAX} per command)"
+            ),
+            Self::TooManyFilters => write!(
+                f,
+                "too many filters (at most {FILTERS_MAX} per command, {LINE_FILTERS_MAX} per line)"
+            ),
+            Self::TooManyCommands => {
+                write!(
+                    f,
+                    "too many commands in one line (at most {LINE_COMMANDS_MAX})"
+                )
+            }
+            Self::ControlCharacter { position } => {
+                write!(f, "control character at character {position}")
+            }
+            Self::UnclosedQuote { quote, position } => {
+                write!(f, "unclosed quote {quote} at character {position}")
+            }
+            Self::NothingBehindBackslash { position } => write!(
+                f,
+                "nothing after the backslash at character {position}; write \\\\ for a backslash"
+            ),
+            Self::NoCommand => f.write_str("missing command; see help"),
+            Self::NoCommandBeforeBar { position } => {
+                write!(f, "missing command before the bar at character {position}")
+            }
+            Self::NoFilter { position } => {
+                write!(f, "missing filter after the bar at character {position}; ")?;
+                write_filter_names(f)
+            }
+            Self::UnknownFilter {
+                name,
+                meant: Some(meant),
+            } => write!(f, "unknown filter \"{name}\"; did you mean \"{meant}\"?"),
+            Self::UnknownFilter { name, meant: None } => {
+                write!(f, "unknown filter \"{name}\"; ")?;
+                write_filter_names(f)
+            }
+            Self::FilterUsage { usage } => write!(f, "invalid filter; usage: {usage}"),
+            Self::LimitNotANumber { given } => {
+                write!(f, "invalid limit \"{given}\"; expected a number of rows")
+            }
+            Self::WatchUsage => {
+                f.write_str("usage: watch SECONDS COMMAND, for example watch 2 status")
+            }
+            Self::WatchInWatch => f.write_str("watch cannot repeat watch"),
+            Self::WatchSeconds { given } => {
+                write!(f, "invalid SECONDS \"{given}\"; expected 0.1 to 86400")
+            }
+        }
+    }
+}
+
+fn write_filter_names(f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    f.write_str("expected one of ")?;
+    for (index, name) in FILTER_NAMES.iter().enumerate() {
+        let separator = if index == 0 { "" } else { ", " };
+        write!(f, "{separator}{name}")?;
+    }
+    Ok(())
+}
+
+/// The number of the character at byte `at`, from 1, as a person counts.
+pub(crate) fn position(line: &str, at: usize) -> usize {
+    line[..at].chars().count() + 1
+}
+
+/// What was typed, as far as an error repeats it.
+pub(crate) fn shown(typed: &str) -> Shown {
+    Shown::cut_from(typed)
+}

@@ -1,0 +1,195 @@
+//! Text editor for small files, with the keys of `nano`.
+//!
+//! Limits: a text of `TEXT_FILE_BYTES_MAX`.
+//! Invariants: the cursor stands between characters of the text and on the screen once all is
+//! drawn; it changes nothing but its own text, the session reads and writes the file.
+
+mod display;
+
+use crate::keys::Key;
+use crate::line::Size;
+use alloc::boxed::Box;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+use display::{cell_at, place_at};
+use rayos_base::fixed::Text;
+use rayos_base::limits::TEXT_FILE_BYTES_MAX;
+
+pub struct TextEditor {
+    path: Box<str>,
+    text: String,
+    /// The byte before which the cursor stands.
+    cursor: usize,
+    /// The cell that Up and Down keep to.
+    column: Option<usize>,
+    /// The last line that was cut.
+    cut: String,
+    /// Lines of the file end in CR LF; those of `text` do not.
+    has_carriage_returns: bool,
+    is_changed: bool,
+    /// Ctrl-Q was pressed though something is not saved.
+    is_warned: bool,
+    message: Text<120>,
+    size: Size,
+    /// The byte with which the first row begins, and the cell.
+    top: usize,
+    left: usize,
+    /// What the terminal's rows show; `None` where nobody knows.
+    shown: Vec<Option<String>>,
+}
+
+/// What the session has to do.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Wanted {
+    Nothing,
+    Save,
+    Leave,
+}
+
+impl TextEditor {
+    pub fn new(path: &str, text: &str, size: Size) -> Self {
+        let has_carriage_returns =
+            text.contains("\r\n") && !text.replace("\r\n", "").contains('\n');
+        Self {
+            path: path.into(),
+            text: match has_carriage_returns {
+                true => text.replace("\r\n", "\n"),
+                false => text.to_string(),
+            },
+            cursor: 0,
+            column: None,
+            cut: String::new(),
+            has_carriage_returns,
+            is_changed: false,
+            is_warned: false,
+            message: Text::new(),
+            size,
+            top: 0,
+            left: 0,
+            shown: Vec::new(),
+        }
+    }
+
+    pub fn path(&self) -> &str {
+        &self.path
+    }
+
+    /// What is to be in the file.
+    pub fn contents(&self) -> Box<str> {
+        match self.has_carriage_returns {
+            true => self.text.replace('\n', "\r\n").into(),
+            false => self.text.as_str().into(),
+        }
+    }
+
+    pub fn on_saved(&mut self, result: Result<(), &str>) {
+        self.is_changed &= result.is_err();
+        self.message = match result {
+            Ok(()) => Text::format(format_args!("saved {} bytes", self.contents().len())),
+            Err(reason) => Text::format(format_args!("not saved: {reason}")),
+        };
+    }
+
+    pub fn on_key(&mut self, key: Key) -> Wanted {
+        self.message.clear();
+        let was_warned = core::mem::take(&mut self.is_warned);
+        let column = self.column.take();
+        match key {
+            Key::Control('s') => return Wanted::Save,
+            Key::Control('q' | 'x') if was_warned || !self.is_changed => return Wanted::Leave,
+            Key::Control('q' | 'x') => {
+                self.is_warned = true;
+                self.message = Text::cut_from("not saved: ^S saves, ^Q again drops the changes");
+            }
+            Key::Control('k') => self.cut_line(),
+            Key::Control('u' | 'v') => self.insert(&self.cut.clone()),
+            Key::Control('l') => self.redraw(),
+            Key::Char(character) => self.insert(character.encode_utf8(&mut [0; 4])),
+            Key::Enter => self.insert("\n"),
+            Key::Tab => self.insert("\t"),
+            Key::Backspace => self.remove(self.before_cursor()..self.cursor),
+            Key::Delete | Key::Control('d') => self.remove(self.cursor..self.after_cursor()),
+            Key::Up | Key::Control('p') => self.go_rows(-1, column),
+            Key::Down | Key::Control('n') => self.go_rows(1, column),
+            Key::PageUp => self.go_rows(2 - self.rows() as isize, column),
+            Key::PageDown => self.go_rows(self.rows() as isize - 2, column),
+            Key::Left | Key::Control('b') => self.cursor = self.before_cursor(),
+            Key::Right | Key::Control('f') => self.cursor = self.after_cursor(),
+            Key::Home | Key::Control('a') => self.cursor = self.line_start(self.cursor),
+            Key::End | Key::Control('e') => self.cursor = self.line_end(self.cursor),
+            _ => {}
+        }
+        Wanted::Nothing
+    }
+
+    fn insert(&mut self, text: &str) {
+        if self.text.len() + text.len() > TEXT_FILE_BYTES_MAX {
+            self.message = Text::format(format_args!("full: at most {TEXT_FILE_BYTES_MAX} bytes"));
+            return;
+        }
+        self.text.insert_str(self.cursor, text);
+        self.cursor += text.len();
+        self.is_changed |= !text.is_empty();
+    }
+
+    fn remove(&mut self, range: core::ops::Range<usize>) {
+        self.cursor = range.start;
+        self.is_changed |= !range.is_empty();
+        self.text.replace_range(range, "");
+    }
+
+    fn cut_line(&mut self) {
+        let start = self.line_start(self.cursor);
+        let end = (self.line_end(start) + 1).min(self.text.len());
+        if start < end {
+            self.cut = self.text[start..end].to_string();
+            self.remove(start..end);
+        }
+    }
+
+    fn before_cursor(&self) -> usize {
+        let before = self.text[..self.cursor].char_indices();
+        before.last().map_or(0, |(at, _)| at)
+    }
+
+    fn after_cursor(&self) -> usize {
+        let next = self.text[self.cursor..].chars().next();
+        self.cursor + next.map_or(0, char::len_utf8)
+    }
+
+    fn line_start(&self, at: usize) -> usize {
+        self.text[..at].rfind('\n').map_or(0, |end| end + 1)
+    }
+
+    fn line_end(&self, at: usize) -> usize {
+        let end = self.text[at..].find('\n');
+        end.map_or(self.text.len(), |end| at + end)
+    }
+
+    /// The start of the next line, where there is one.
+    fn next_line(&self, at: usize) -> Option<usize> {
+        Some(self.line_end(at) + 1).filter(|start| *start <= self.text.len())
+    }
+
+    /// Moves by lines and stays in the column from which it began.
+    fn go_rows(&mut self, count: isize, column: Option<usize>) {
+        let mut start = self.line_start(self.cursor);
+        let column = column.unwrap_or_else(|| cell_at(&self.text[start..], self.cursor - start));
+        for _ in 0..count.unsigned_abs() {
+            start = match count < 0 {
+                true if start == 0 => break,
+                true => self.line_start(start - 1),
+                false => match self.next_line(start) {
+                    Some(next) => next,
+                    None => break,
+                },
+            };
+        }
+        let line = &self.text[start..self.line_end(start)];
+        self.cursor = start + place_at(line, column);
+        self.column = Some(column);
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,137 @@
+//! The state of the files, for tables and tests.
+
+use super::error::Unusable;
+use super::{Files, State};
+use crate::Kind;
+use rayos_base::disk::SECTOR_BYTES;
+use rayos_base::fixed::Text;
+use rayos_base::limits::{FILE_LINES_MAX, FILE_WORKS_MAX, FILE_WRITES_MAX};
+use rayos_base::measurement::{Value, Visit, hand_out};
+use rayos_base::metric::Usage;
+use rayos_block::region::Region;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum FilesState {
+    NoDisk,
+    Mounting,
+    Mounted(Measured),
+    Failed(Unusable),
+}
+
+/// A volume that is mounted.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Measured {
+    pub region: Region,
+    pub kind: Kind,
+    pub label: [u8; 11],
+    pub cluster_bytes: u32,
+    pub clusters: u32,
+    /// Clusters, once they were counted.
+    pub free: Option<u32>,
+    /// Clusters that belonged to no file and were freed; `None` as long as that is not known.
+    pub reclaimed: Option<u32>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct FilesView {
+    pub state: FilesState,
+    pub works: usize,
+    /// Sectors that were here when they were wanted, and that were not.
+    pub cache_hits: u64,
+    pub cache_misses: u64,
+    /// Changes that are on the disk, and requests that it failed.
+    pub changes: u64,
+    pub failures: u64,
+    pub answers_ignored: u64,
+}
+
+impl Measured {
+    pub fn label(&self) -> Text<11> {
+        let label = core::str::from_utf8(&self.label).unwrap_or_default();
+        Text::cut_from(label.trim_end())
+    }
+
+    pub fn total_bytes(&self) -> u64 {
+        u64::from(self.clusters) * u64::from(self.cluster_bytes)
+    }
+
+    pub fn free_bytes(&self) -> Option<u64> {
+        Some(u64::from(self.free?) * u64::from(self.cluster_bytes))
+    }
+
+    pub fn reclaimed_bytes(&self) -> Option<u64> {
+        Some(u64::from(self.reclaimed?) * u64::from(self.cluster_bytes))
+    }
+}
+
+impl Files {
+    pub fn measured(&self) -> Option<Measured> {
+        let State::Mounted(mounted) = &self.state else {
+            return None;
+        };
+        let geometry = &mounted.geometry;
+        Some(Measured {
+            region: mounted.volume.region,
+            kind: geometry.kind,
+            label: geometry.label,
+            cluster_bytes: geometry.sectors_per_cluster * SECTOR_BYTES as u32,
+            clusters: geometry.clusters,
+            free: mounted.free,
+            reclaimed: mounted.reclaiming.found.map(|found| found.clusters),
+        })
+    }
+
+    pub fn view(&self) -> FilesView {
+        let counts = &self.counts;
+        FilesView {
+            state: match (&self.state, self.measured()) {
+                (State::Mounting(_), _) => FilesState::Mounting,
+                (State::Failed(reason, _), _) => FilesState::Failed(*reason),
+                (_, Some(measured)) => FilesState::Mounted(measured),
+                (_, None) => FilesState::NoDisk,
+            },
+            works: self.works.iter().flatten().count(),
+            cache_hits: self.cache.hits,
+            cache_misses: self.cache.misses,
+            changes: counts.changes,
+            failures: counts.failures,
+            answers_ignored: counts.answers_ignored,
+        }
+    }
+
+    pub fn visit_measurements(&self, visit: &mut Visit<'_>) {
+        self.counts.visit(&[], visit);
+        let Some((total, free)) = self
+            .measured()
+            .and_then(|it| Some((it.total_bytes(), it.free_bytes()?)))
+        else {
+            return;
+        };
+        let measured = [
+            (
+                "files_total_bytes",
+                "Size of the file system.",
+                Value::Level(total),
+            ),
+            (
+                "files_free_bytes",
+                "Room for more files.",
+                Value::Level(free),
+            ),
+        ];
+        hand_out(&[], visit, &measured);
+    }
+
+    pub fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {
+        let counts = &self.counts;
+        let works = self.works[..FILE_WORKS_MAX].iter().flatten().count();
+        visit(&usage!(
+            FILE_WORKS_MAX, used: works, high_water: counts.works_high_water,
+            refused: counts.works_refused
+        ));
+        visit(&usage!(FILE_LINES_MAX, used: self.cache.used()).ring());
+        visit(&self.overlay.usage());
+        // All of them in use is how a large file is written.
+        visit(&usage!(FILE_WRITES_MAX, used: self.writes.in_use()).ring());
+    }
+}

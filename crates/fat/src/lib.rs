@@ -1,0 +1,104 @@
+//! FAT12, FAT16 and FAT32: the meaning of a volume's sectors.
+//!
+//! Nothing here does I/O. Code asks for sectors through `Sectors`; one that is not cached
+//! ends the call with `Stop::Miss`, and the caller reads it and calls again. So code that
+//! only reads keeps its position in a cursor, and code that changes something is a short
+//! transaction that may be repeated from its start: its changes count only when it succeeds.
+//!
+//! Limits: each call handles a bounded number of sectors and says when it has more to do.
+//! Invariants: nothing on a volume is trusted before it was checked; each change says
+//! when it may become visible (`Stage`), so that a power cut leaves whole files.
+#![cfg_attr(target_os = "none", no_std)]
+#![forbid(unsafe_code)]
+
+extern crate alloc;
+#[macro_use]
+extern crate rayos_base;
+
+mod allocation;
+mod append;
+mod chain;
+mod directory;
+mod entry;
+mod error;
+mod file;
+pub mod files;
+mod format;
+mod geometry;
+mod long_name;
+mod moving;
+mod name;
+mod path;
+mod publish;
+mod reclaim;
+mod removal;
+mod short_name;
+mod table;
+#[cfg(test)]
+mod tests;
+
+pub use allocation::Search;
+pub use append::append;
+pub use chain::{Chain, Reading};
+pub use directory::{Found, Item, Lookup, SlotAt, Walk};
+pub use entry::Stamp;
+pub use error::{FatError, Stop};
+pub use file::{Fresh, extend};
+pub use format::{Format, MAKER};
+pub use geometry::{Geometry, Kind};
+pub use moving::{end_move, rename};
+pub use name::{LongName, NameError};
+pub use path::{names_a_directory, path_names};
+pub use publish::{Entry, make_directory, publish};
+pub use reclaim::{Reclaim, Reclaimed};
+pub use removal::{Freeing, remove};
+pub use table::FreeCount;
+
+use rayos_base::disk::SECTOR_BYTES;
+
+pub type Sector = [u8; SECTOR_BYTES];
+
+/// When a change may reach the disk. Between two stages everything is made safe.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Stage {
+    /// At any time: nothing refers to it yet.
+    Fresh,
+    /// Behind what it refers to: it makes that visible, or ends that it is.
+    Visible,
+    /// Behind that: what is not needed any more, or only completes it.
+    After,
+    /// Behind all of that: an entry that a complete one replaces.
+    Last,
+}
+
+/// The sectors of a volume, counted from its first.
+pub trait Sectors {
+    /// What entries that are made or changed now bear as their time.
+    fn stamp(&self) -> Stamp;
+
+    fn read(&mut self, sector: u64) -> Result<&Sector, Stop>;
+
+    /// To change a part of it.
+    fn change(&mut self, sector: u64, stage: Stage) -> Result<&mut Sector, Stop>;
+
+    /// To write all of it; what comes is zeroes.
+    fn replace(&mut self, sector: u64, stage: Stage) -> Result<&mut Sector, Stop>;
+}
+
+/// Numbers in sectors: little-endian, at places that exist.
+fn u16_at(bytes: &[u8], at: usize) -> u16 {
+    match bytes.get(at..at + 2) {
+        Some(&[low, high]) => u16::from_le_bytes([low, high]),
+        _ => 0,
+    }
+}
+
+fn u32_at(bytes: &[u8], at: usize) -> u32 {
+    u32::from(u16_at(bytes, at)) | u32::from(u16_at(bytes, at + 2)) << 16
+}
+
+fn put(bytes: &mut [u8], at: usize, value: &[u8]) {
+    if let Some(place) = bytes.get_mut(at..at + value.len()) {
+        place.copy_from_slice(value);
+    }
+}

@@ -1,0 +1,339 @@
+//! Frees lost clusters: marked as used, but in no file.
+//!
+//! A round marks the clusters that directories lead to, and frees the others. On the way it
+//! cuts off what a file has behind its end, finishes a move that was interrupted, and makes
+//! the copies of the table alike. Nobody else may change the volume meanwhile.
+//!
+//! Limits: a round is about as many clusters as there are marks; `DEPTH_MAX` directories deep.
+//! Invariants: nothing is freed before all directories were read without an error, so a
+//! damaged volume stays as it is. Each step makes one change at most.
+
+use crate::allocation::set_free_hint;
+use crate::chain::Chain;
+use crate::directory::{Item, Slots, Walk};
+use crate::geometry::{Geometry, Root};
+use crate::moving::{end_move, set_parent};
+use crate::removal::remove;
+use crate::table::{Link, align_copies, is_split, is_usable, link, sector_of_link, set_link};
+use crate::{FatError, Sectors, Stage, Stop};
+use alloc::boxed::Box;
+use rayos_base::fixed::Vec;
+
+/// Directories in directories; a volume with more is left to `fsck.fat`.
+const DEPTH_MAX: usize = 256;
+/// Clusters or entries that one step looks at.
+const A_STEP: u32 = 512;
+/// Sectors of the table that one step changes.
+const SECTORS_A_STEP: usize = 8;
+
+/// What was found, once it is over.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
+pub struct Reclaimed {
+    /// Clusters that were given back.
+    pub clusters: u32,
+    /// Clusters that can be used now.
+    pub free: u32,
+}
+
+pub struct Reclaim {
+    /// The first cluster of this round.
+    first: u32,
+    tree: Box<Tree>,
+    /// The chain that is being marked.
+    chain: Option<Marking>,
+    /// In this round; more than the volume has means that chains cross.
+    marked: u32,
+    moved: Option<Move>,
+    sweep: Option<Sweep>,
+    found: Reclaimed,
+}
+
+#[derive(Clone, Copy)]
+struct Marking {
+    cluster: u32,
+    /// Clusters that the file needs from here on; `None` where all of the chain counts.
+    needed: Option<u32>,
+}
+
+#[derive(Clone, Copy)]
+struct Sweep {
+    next: u32,
+    found: Reclaimed,
+}
+
+/// A move that was interrupted: the new entry, and what is to be done next.
+struct Move {
+    entry: Box<Item>,
+    /// `None` while the old entry is looked for.
+    due: Option<Due>,
+}
+
+enum Due {
+    RemoveTwin(Box<Item>),
+    /// The directory that was moved lies in this one now.
+    SetParent(u32),
+    End,
+}
+
+/// Entry by entry through all directories.
+struct Tree {
+    walk: Walk,
+    /// The directories above, each at the place behind the one that was entered.
+    above: Vec<Slots, DEPTH_MAX>,
+}
+
+impl Tree {
+    fn new(geometry: &Geometry) -> Box<Self> {
+        Box::new(Self {
+            walk: Walk::new(geometry.root_cluster()),
+            above: Vec::new(),
+        })
+    }
+
+    /// The next entry; `None` behind the last of the volume.
+    fn next(
+        &mut self,
+        sectors: &mut dyn Sectors,
+        geometry: &Geometry,
+    ) -> Result<Option<Item>, Stop> {
+        loop {
+            if let Some(item) = self.walk.next(sectors, geometry)? {
+                return Ok(Some(item));
+            }
+            match self.above.pop() {
+                Some(slots) => self.walk = Walk::at(slots),
+                None => return Ok(None),
+            }
+        }
+    }
+
+    fn enter(&mut self, directory: u32) -> Result<(), FatError> {
+        let here = self.walk.slots().clone();
+        self.above.push(here).map_err(|_| FatError::TooMuch)?;
+        self.walk = Walk::new(directory);
+        Ok(())
+    }
+
+    /// The directory of the entry that was just given, as others name it: 0 for the root.
+    fn parent(&self) -> u32 {
+        match self.above.is_empty() {
+            true => 0,
+            false => self.walk.slots().first(),
+        }
+    }
+}
+
+impl Reclaim {
+    pub fn new(geometry: &Geometry, marks: &mut [u8]) -> Self {
+        Self::round(geometry, marks, 2, Reclaimed::default())
+    }
+
+    fn round(geometry: &Geometry, marks: &mut [u8], first: u32, found: Reclaimed) -> Self {
+        marks.fill(0);
+        Self {
+            first,
+            tree: Tree::new(geometry),
+            chain: match geometry.root {
+                Root::Cluster(cluster) => Some(Marking {
+                    cluster,
+                    needed: None,
+                }),
+                Root::Sectors { .. } => None,
+            },
+            marked: 0,
+            moved: None,
+            sweep: None,
+            found,
+        }
+    }
+
+    /// Goes on a little; what was found once all is done.
+    pub fn step(
+        &mut self,
+        marks: &mut [u8],
+        sectors: &mut dyn Sectors,
+        geometry: &Geometry,
+    ) -> Result<Option<Reclaimed>, Stop> {
+        if let Some(sweep) = self.sweep {
+            return self.sweep(sweep, marks, sectors, geometry);
+        }
+        for _ in 0..A_STEP {
+            let has_changed = match (&self.moved, self.chain) {
+                (Some(_), _) => self.finish_move(marks, sectors, geometry)?,
+                (None, Some(chain)) => self.mark(chain, marks, sectors, geometry)?,
+                (None, None) => {
+                    self.look(sectors, geometry)?;
+                    false
+                }
+            };
+            if has_changed || self.sweep.is_some() {
+                break;
+            }
+        }
+        Ok(None)
+    }
+
+    /// Looks at the next entry.
+    fn look(&mut self, sectors: &mut dyn Sectors, geometry: &Geometry) -> Result<(), Stop> {
+        let Some(item) = self.tree.next(sectors, geometry)? else {
+            self.sweep = Some(Sweep {
+                next: self.first,
+                found: self.found,
+            });
+            return Ok(());
+        };
+        if item.is_moving && item.first != 0 {
+            self.moved = Some(Move {
+                entry: Box::new(item),
+                due: None,
+            });
+            self.tree = Tree::new(geometry);
+            return Ok(());
+        }
+        if item.first == 0 && !item.is_directory {
+            return Ok(());
+        }
+        Chain::new(geometry, item.first)?;
+        let needed = item.size.div_ceil(geometry.cluster_bytes());
+        self.chain = Some(Marking {
+            cluster: item.first,
+            needed: (!item.is_directory && needed > 0).then_some(needed),
+        });
+        if item.is_directory {
+            self.tree.enter(item.first)?;
+        }
+        Ok(())
+    }
+
+    /// Marks one cluster and goes to the next of its chain; says whether that cut the chain.
+    fn mark(
+        &mut self,
+        Marking { cluster, needed }: Marking,
+        marks: &mut [u8],
+        sectors: &mut dyn Sectors,
+        geometry: &Geometry,
+    ) -> Result<bool, Stop> {
+        let broken = || Stop::from(FatError::BrokenChain { cluster });
+        let next = match link(sectors, geometry, cluster)? {
+            Link::Next(next) => Some(next),
+            Link::End => None,
+            Link::Free | Link::Unusable => return Err(broken()),
+        };
+        // Such an entry cannot be changed in one write.
+        let may_cut = !is_split(geometry, cluster);
+        let is_cut = needed == Some(1) && next.is_some() && may_cut;
+        if is_cut {
+            set_link(sectors, geometry, cluster, Link::End, Stage::Visible)?;
+        }
+        if let Some((byte, bit)) = self.place(marks, cluster) {
+            if *byte & bit != 0 {
+                return Err(broken());
+            }
+            *byte |= bit;
+        }
+        self.marked += 1;
+        if self.marked > geometry.clusters {
+            return Err(broken());
+        }
+        self.chain = next.filter(|_| !is_cut).map(|cluster| Marking {
+            cluster,
+            needed: needed
+                .and_then(|needed| needed.checked_sub(1))
+                .filter(|it| *it > 0),
+        });
+        Ok(is_cut)
+    }
+
+    /// Where the mark of a cluster is, if it belongs to this round.
+    fn place<'m>(&self, marks: &'m mut [u8], cluster: u32) -> Option<(&'m mut u8, u8)> {
+        let index = cluster.checked_sub(self.first)?;
+        let byte = marks.get_mut(index as usize / 8)?;
+        Some((byte, 1 << (index % 8)))
+    }
+
+    /// Looks for the old entry of a file that was being moved, and removes it; says whether
+    /// that changed something.
+    fn finish_move(
+        &mut self,
+        marks: &mut [u8],
+        sectors: &mut dyn Sectors,
+        geometry: &Geometry,
+    ) -> Result<bool, Stop> {
+        let Some(Move { entry, due }) = &mut self.moved else {
+            return Ok(false);
+        };
+        match due {
+            Some(Due::RemoveTwin(twin)) => remove(sectors, twin, Stage::Visible)?,
+            Some(Due::SetParent(parent)) => set_parent(sectors, geometry, entry.first, *parent)?,
+            Some(Due::End) => {
+                end_move(sectors, entry.at)?;
+                *self = Self::round(geometry, marks, self.first, self.found);
+                return Ok(true);
+            }
+            None => {
+                let Some(item) = self.tree.next(sectors, geometry)? else {
+                    *due = Some(Due::End);
+                    return Ok(false);
+                };
+                let key = |item: &Item| (item.first, item.size, item.is_directory);
+                if key(&item) != key(entry) {
+                    if item.is_directory {
+                        Chain::new(geometry, item.first)?;
+                        self.tree.enter(item.first)?;
+                    }
+                } else if item.at != entry.at {
+                    *due = Some(Due::RemoveTwin(Box::new(item)));
+                } else if item.is_directory {
+                    *due = Some(Due::SetParent(self.tree.parent()));
+                }
+                return Ok(false);
+            }
+        }
+        *due = None;
+        Ok(true)
+    }
+
+    /// Frees what has no mark. What it has done counts only when it came through.
+    fn sweep(
+        &mut self,
+        mut sweep: Sweep,
+        marks: &mut [u8],
+        sectors: &mut dyn Sectors,
+        geometry: &Geometry,
+    ) -> Result<Option<Reclaimed>, Stop> {
+        let (mut changes, mut seen) = (0, None);
+        for _ in 0..A_STEP {
+            let cluster = sweep.next;
+            if !geometry.has(cluster) {
+                set_free_hint(sectors, geometry, sweep.found.free)?;
+                self.sweep = Some(sweep);
+                return Ok(Some(sweep.found));
+            }
+            let Some((byte, bit)) = self.place(marks, cluster) else {
+                *self = Self::round(geometry, marks, cluster, sweep.found);
+                return Ok(None);
+            };
+            let is_used = *byte & bit != 0;
+            let mut link = link(sectors, geometry, cluster)?;
+            let at = sector_of_link(geometry, cluster);
+            let mut is_changed = false;
+            if seen != Some(at) {
+                seen = Some(at);
+                is_changed = align_copies(sectors, geometry, at)?;
+            }
+            if matches!(link, Link::Next(_) | Link::End) && !is_used {
+                set_link(sectors, geometry, cluster, Link::Free, Stage::After)?;
+                sweep.found.clusters += 1;
+                (link, is_changed) = (Link::Free, true);
+            }
+            sweep.found.free += u32::from(link == Link::Free && is_usable(geometry, cluster));
+            sweep.next += 1;
+            changes += usize::from(is_changed);
+            if changes >= SECTORS_A_STEP {
+                break;
+            }
+        }
+        self.sweep = Some(sweep);
+        Ok(None)
+    }
+}

@@ -1,0 +1,192 @@
+//! Queues and hash buckets that link the slots of a table.
+//!
+//! Everything but a search in a bucket takes the same few steps, however large the table is.
+
+use crate::tuple::Hash;
+use alloc::vec::Vec;
+
+/// Stands for no slot.
+pub const NONE: u16 = u16::MAX;
+
+/// The ends of a queue; `Links` has what is between them.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Queue {
+    pub head: u16,
+    tail: u16,
+    pub length: u16,
+}
+
+/// The neighbours of each slot. A slot is in one queue at a time.
+pub struct Links(Vec<Neighbours>);
+
+#[derive(Clone, Copy)]
+struct Neighbours {
+    before: u16,
+    behind: u16,
+}
+
+/// A hash table: the first slot of each bucket, and behind each slot the next one.
+pub struct Buckets {
+    first: Vec<u16>,
+    next: Vec<u16>,
+}
+
+impl Queue {
+    pub const EMPTY: Self = Self {
+        head: NONE,
+        tail: NONE,
+        length: 0,
+    };
+}
+
+impl Links {
+    pub fn new(slots: usize) -> Self {
+        let alone = Neighbours {
+            before: NONE,
+            behind: NONE,
+        };
+        Self(alloc::vec![alone; slots])
+    }
+
+    /// Puts a slot that is in no queue at the end of one.
+    pub fn push(&mut self, queue: &mut Queue, slot: u16) {
+        let before = core::mem::replace(&mut queue.tail, slot);
+        queue.length += 1;
+        match before {
+            NONE => queue.head = slot,
+            before => self.0[usize::from(before)].behind = slot,
+        }
+        self.0[usize::from(slot)] = Neighbours {
+            before,
+            behind: NONE,
+        };
+    }
+
+    /// Takes a slot out of the queue that it is in.
+    pub fn remove(&mut self, queue: &mut Queue, slot: u16) {
+        let Neighbours { before, behind } = self.0[usize::from(slot)];
+        match before {
+            NONE => queue.head = behind,
+            before => self.0[usize::from(before)].behind = behind,
+        }
+        match behind {
+            NONE => queue.tail = before,
+            behind => self.0[usize::from(behind)].before = before,
+        }
+        queue.length -= 1;
+    }
+
+    /// Moves a slot to the end of its queue.
+    pub fn renew(&mut self, queue: &mut Queue, slot: u16) {
+        if queue.tail != slot {
+            self.remove(queue, slot);
+            self.push(queue, slot);
+        }
+    }
+
+    /// The slots of a queue from its head on.
+    pub fn iter(&self, queue: &Queue) -> impl Iterator<Item = u16> {
+        let first = Some(queue.head).filter(|slot| *slot != NONE);
+        core::iter::successors(first, |slot| self.behind(*slot))
+    }
+
+    /// The next slot of the same queue.
+    pub fn behind(&self, slot: u16) -> Option<u16> {
+        let behind = self.0.get(usize::from(slot))?.behind;
+        (behind != NONE).then_some(behind)
+    }
+}
+
+impl Buckets {
+    pub fn new(slots: usize) -> Self {
+        Self {
+            first: alloc::vec![NONE; slots],
+            next: alloc::vec![NONE; slots],
+        }
+    }
+
+    /// The first slot of that hash for which `is_it` says yes.
+    pub fn find(&self, hash: Hash, is_it: impl Fn(usize) -> bool) -> Option<u16> {
+        let mut slot = self.first[hash.place(self.first.len())];
+        while slot != NONE && !is_it(usize::from(slot)) {
+            slot = self.next[usize::from(slot)];
+        }
+        (slot != NONE).then_some(slot)
+    }
+
+    pub fn insert(&mut self, hash: Hash, slot: u16) {
+        let bucket = hash.place(self.first.len());
+        self.next[usize::from(slot)] = core::mem::replace(&mut self.first[bucket], slot);
+    }
+
+    pub fn remove(&mut self, hash: Hash, slot: u16) {
+        let bucket = hash.place(self.first.len());
+        let behind = self.next[usize::from(slot)];
+        if self.first[bucket] == slot {
+            self.first[bucket] = behind;
+            return;
+        }
+        let mut here = self.first[bucket];
+        while here != NONE && self.next[usize::from(here)] != slot {
+            here = self.next[usize::from(here)];
+        }
+        invariant!(here != NONE, "a slot is not in the bucket of its hash");
+        self.next[usize::from(here)] = behind;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rayos_base::prng::Prng;
+    use std::collections::VecDeque;
+
+    #[test]
+    fn queues_agree_with_ordinary_ones_whatever_is_moved() {
+        let mut links = Links::new(40);
+        let mut queues = [Queue::EMPTY; 3];
+        let mut model = [const { VecDeque::<u16>::new() }; 3];
+        let mut prng = Prng::new(1);
+        for _ in 0..50_000 {
+            let slot = prng.below(40) as u16;
+            let to = prng.below(3) as usize;
+            match model.iter().position(|queue| queue.contains(&slot)) {
+                Some(from) if from == to => {
+                    links.renew(&mut queues[from], slot);
+                    model[from].retain(|other| *other != slot);
+                    model[from].push_back(slot);
+                }
+                Some(from) => {
+                    links.remove(&mut queues[from], slot);
+                    model[from].retain(|other| *other != slot);
+                }
+                None => {
+                    links.push(&mut queues[to], slot);
+                    model[to].push_back(slot);
+                }
+            }
+            for (queue, expected) in queues.iter().zip(&model) {
+                assert!(links.iter(queue).eq(expected.iter().copied()));
+                assert_eq!(usize::from(queue.length), expected.len());
+            }
+        }
+    }
+
+    #[test]
+    fn a_bucket_loses_only_the_slot_that_is_taken_out() {
+        let mut buckets = Buckets::new(8);
+        // All in the same bucket.
+        let hash = Hash::new(3);
+        for slot in 0..8 {
+            buckets.insert(hash, slot);
+        }
+        for gone in [3, 0, 7, 4] {
+            buckets.remove(hash, gone);
+            assert_eq!(buckets.find(hash, |slot| slot == usize::from(gone)), None);
+        }
+        for slot in [1, 2, 5, 6] {
+            let found = buckets.find(hash, |other| other == usize::from(slot));
+            assert_eq!(found, Some(slot));
+        }
+    }
+}

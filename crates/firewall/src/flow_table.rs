@@ -1,0 +1,271 @@
+//! The table of flows, found by their ends and forgotten when silent.
+//!
+//! A new flow always finds room: when the table is full, the longest silent flow of the
+//! remote address that holds most gives way, and TCP's connections go on without it.
+//!
+//! Limits: as many flows as the machine's memory allows, `FLOWS_MAX` at most; a tenant
+//! begins `FLOWS_TENANT_MAX` at a time.
+//! Invariant: a flow is in the queue of its stage, in the order of the last packet, so the
+//! head of each queue is the next one to expire.
+
+use crate::chains::{Buckets, Links, NONE, Queue};
+use crate::flow::{Flow, FlowKey, Grant, Stage};
+use crate::shares::Shares;
+use crate::tuple::Hash;
+use alloc::vec::Vec;
+use core::net::IpAddr;
+use rayos_base::limits::{FLOWS_MAX, FLOWS_TENANT_MAX};
+use rayos_base::metric::Usage;
+use rayos_base::tenant::Tenant;
+use rayos_base::time::Instant;
+use rayos_socket::packet::Direction;
+
+/// Bytes of the machine's memory for each flow: twice as many flows as TCP has connections.
+const MEMORY_PER_FLOW: u64 = 32 << 10;
+/// What the smallest machine follows.
+const FLOWS_LEAST: usize = 1_024;
+
+pub struct FlowTable {
+    slots: Vec<Option<Flow>>,
+    buckets: Buckets,
+    seed: Hash,
+    /// A slot is in the queue of its flow's stage, or free.
+    order: Links,
+    stages: [Queue; Stage::ALL.len()],
+    free: Queue,
+    shares: Shares,
+    counts: FlowCounts,
+    high_water: usize,
+}
+
+counters! {
+    /// What became of flows.
+    #[derive(Copy)]
+    pub struct FlowCounts: "flows" {
+        /// Flows that have begun.
+        begun,
+        /// Flows that were silent for too long.
+        expired,
+        /// Flows that gave way to another one, because the table was full.
+        pushed_out,
+        /// Flows that gave way to another one of their tenant, which had its share.
+        pushed_out_for_tenant,
+        /// Flows ended by a rule, a person, or a new connection between the same ends.
+        ended,
+    }
+}
+
+impl FlowTable {
+    pub fn new(seed: u64, memory_bytes: u64) -> Self {
+        let flows = (memory_bytes / MEMORY_PER_FLOW) as usize;
+        let flows = flows.clamp(FLOWS_LEAST, FLOWS_MAX);
+        let seed = Hash::new(seed);
+        let mut table = Self {
+            slots: (0..flows).map(|_| None).collect(),
+            buckets: Buckets::new(flows),
+            seed,
+            order: Links::new(flows),
+            stages: [Queue::EMPTY; Stage::ALL.len()],
+            free: Queue::EMPTY,
+            shares: Shares::new(flows, seed),
+            counts: FlowCounts::default(),
+            high_water: 0,
+        };
+        for slot in 0..flows as u16 {
+            table.order.push(&mut table.free, slot);
+        }
+        table
+    }
+
+    /// The flow's slot, if it is followed and its time is not over.
+    pub fn find(&self, now: Instant, key: &FlowKey) -> Option<u16> {
+        let slot = self.find_any(key)?;
+        self.get(slot)
+            .is_some_and(|flow| now < flow.expires_at())
+            .then_some(slot)
+    }
+
+    pub fn get(&self, slot: u16) -> Option<&Flow> {
+        self.slots.get(usize::from(slot))?.as_ref()
+    }
+
+    /// Changes a flow that had a packet.
+    pub fn update(&mut self, slot: u16, change: impl FnOnce(&mut Flow)) {
+        let flow = self.slots.get_mut(usize::from(slot));
+        let Some(flow) = flow.and_then(Option::as_mut) else {
+            return;
+        };
+        let before = flow.stage() as usize;
+        change(flow);
+        let after = flow.stage() as usize;
+        match before == after {
+            true => self.order.renew(&mut self.stages[after], slot),
+            false => {
+                self.order.remove(&mut self.stages[before], slot);
+                self.order.push(&mut self.stages[after], slot);
+            }
+        }
+        self.shares.renew(slot);
+    }
+
+    /// Notes what allows a flow now.
+    pub fn set_grant(&mut self, slot: u16, grant: Grant) {
+        let flow = self.slots.get_mut(usize::from(slot));
+        if let Some(flow) = flow.and_then(Option::as_mut) {
+            flow.grant = grant;
+        }
+    }
+
+    /// Follows a new flow; another one gives way when there is no room.
+    pub fn insert(&mut self, now: Instant, flow: Flow) {
+        if let Some(old) = self.find_any(&flow.key) {
+            // Silent for too long, and not forgotten yet.
+            self.counts.expired += 1;
+            self.remove(old);
+        }
+        self.make_room(now, &flow);
+        let slot = self.free.head;
+        invariant!(slot != NONE, "nothing gave way in a full table of flows");
+        self.counts.begun += 1;
+        self.order.remove(&mut self.free, slot);
+        self.order
+            .push(&mut self.stages[flow.stage() as usize], slot);
+        self.buckets.insert(self.hash(&flow.key), slot);
+        self.shares.add(slot, flow.holder());
+        self.slots[usize::from(slot)] = Some(flow);
+        self.high_water = self.high_water.max(self.used());
+    }
+
+    fn make_room(&mut self, now: Instant, flow: &Flow) {
+        let tenant = flow.key.tenant;
+        let is_guest = flow.began == Direction::Out && tenant != Tenant::KERNEL;
+        let (oldest, count) = self.shares.of_tenant(tenant);
+        if let Some(oldest) = oldest.filter(|_| is_guest && count >= FLOWS_TENANT_MAX) {
+            self.counts.pushed_out_for_tenant += 1;
+            self.remove(oldest);
+        }
+        if self.free.head == NONE {
+            self.expire(now);
+        }
+        if self.free.head == NONE {
+            let of_tenant = || {
+                let shares = Tenant::all().map(|tenant| self.shares.of_tenant(tenant));
+                shares.max_by_key(|(_, count)| *count)?.0
+            };
+            // If this machine began all flows, the tenant that has most gives way.
+            if let Some(slot) = self.shares.heaviest().or_else(of_tenant) {
+                self.counts.pushed_out += 1;
+                self.remove(slot);
+            }
+        }
+    }
+
+    /// Ends a flow before its time.
+    pub fn end(&mut self, slot: u16) {
+        self.counts.ended += 1;
+        self.remove(slot);
+    }
+
+    fn remove(&mut self, slot: u16) {
+        let flow = self.slots.get_mut(usize::from(slot));
+        let Some(flow) = flow.and_then(Option::take) else {
+            return;
+        };
+        self.buckets.remove(self.hash(&flow.key), slot);
+        self.shares.remove(slot);
+        self.order
+            .remove(&mut self.stages[flow.stage() as usize], slot);
+        self.order.push(&mut self.free, slot);
+    }
+
+    /// Forgets the flows whose time is over.
+    pub fn expire(&mut self, now: Instant) {
+        for stage in Stage::ALL {
+            let head = |table: &Self| table.stages[stage as usize].head;
+            while self
+                .get(head(self))
+                .is_some_and(|flow| flow.expires_at() <= now)
+            {
+                self.counts.expired += 1;
+                self.remove(head(self));
+            }
+        }
+    }
+
+    /// When the next flow's time is over.
+    pub fn next_deadline(&self) -> Option<Instant> {
+        let heads = self.stages.iter().filter_map(|stage| self.get(stage.head));
+        heads.map(Flow::expires_at).min()
+    }
+
+    /// All flows, the longest silent first.
+    pub fn iter(&self) -> impl Iterator<Item = (u16, &Flow)> {
+        let mut heads = self.stages.map(|stage| stage.head);
+        core::iter::from_fn(move || {
+            let flows = heads.iter_mut();
+            let flows = flows.filter_map(|head| Some((self.get(*head)?, head)));
+            let (flow, head) = flows.min_by_key(|(flow, _)| flow.last_at)?;
+            let slot = core::mem::replace(head, self.order.behind(*head).unwrap_or(NONE));
+            Some((slot, flow))
+        })
+    }
+
+    /// Remote addresses with the number of flows that they began, the most first.
+    pub fn remotes(&self) -> impl Iterator<Item = (IpAddr, usize)> {
+        self.shares.iter()
+    }
+
+    pub fn in_stage(&self, stage: Stage) -> usize {
+        usize::from(self.stages[stage as usize].length)
+    }
+
+    pub fn used(&self) -> usize {
+        self.capacity() - usize::from(self.free.length)
+    }
+
+    pub const fn capacity(&self) -> usize {
+        self.slots.len()
+    }
+
+    pub const fn counts(&self) -> FlowCounts {
+        self.counts
+    }
+
+    pub fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {
+        visit(
+            &Usage::of("FLOWS_MAX", self.capacity())
+                .used(self.used() as u64)
+                .high_water(self.high_water as u64)
+                .refused(self.counts.pushed_out)
+                .ring(),
+        );
+        let tenants = Tenant::all().filter(|tenant| *tenant != Tenant::KERNEL);
+        let shares = tenants.map(|tenant| self.shares.of_tenant(tenant).1);
+        visit(
+            &usage!(
+                FLOWS_TENANT_MAX, used: shares.max().unwrap_or(0),
+                refused: self.counts.pushed_out_for_tenant
+            )
+            .ring(),
+        );
+    }
+
+    fn find_any(&self, key: &FlowKey) -> Option<u16> {
+        let is_it = |slot: usize| {
+            self.slots[slot]
+                .as_ref()
+                .is_some_and(|flow| flow.key == *key)
+        };
+        self.buckets.find(self.hash(key), is_it)
+    }
+
+    fn hash(&self, key: &FlowKey) -> Hash {
+        let rest = u64::from(key.local.port) << 16
+            | u64::from(key.remote.port)
+            | u64::from(key.protocol) << 32
+            | (key.tenant.index() as u64) << 40
+            | (key.interface as u64) << 48;
+        let hash = self.seed.address(key.remote.address);
+        hash.address(key.local.address).word(rest)
+    }
+}

@@ -1,0 +1,234 @@
+//! Who holds how many flows, and who gives way in a full table.
+//!
+//! A flow counts for who began it: a remote address, or a tenant of this machine. Of the
+//! remote addresses the one with the most flows gives way first. Flows that this machine
+//! began are safe from strangers, because nobody outside can make more of them.
+//!
+//! Limits: one holder a flow. Every call takes the same few steps.
+//! Invariant: a remote address is in the rank of the number of its flows, and the flows
+//! of a holder are in the order of their last packets.
+
+use crate::chains::{Buckets, Links, NONE, Queue};
+use crate::tuple::Hash;
+use alloc::vec::Vec;
+use core::net::{IpAddr, Ipv6Addr};
+use rayos_base::limits::TENANTS_MAX;
+use rayos_base::tenant::Tenant;
+use rayos_socket::address::network_of;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Holder {
+    Tenant(Tenant),
+    Remote(IpAddr),
+}
+
+pub struct Shares {
+    /// First the tenants, then remote addresses.
+    holders: Vec<Slot>,
+    buckets: Buckets,
+    seed: Hash,
+    /// `ranks[n]` has the remote addresses with n flows, the longest silent first;
+    /// `ranks[0]` has the slots that are free.
+    ranks: Vec<Queue>,
+    order: Links,
+    /// No rank above this one is in use.
+    highest: usize,
+    /// Of each flow, the slot of its holder.
+    holder_of: Vec<u16>,
+    /// The order within the flows of one holder.
+    flows: Links,
+}
+
+#[derive(Clone, Copy)]
+struct Slot {
+    address: IpAddr,
+    flows: Queue,
+}
+
+impl Shares {
+    pub fn new(flows: usize, seed: Hash) -> Self {
+        let slots = TENANTS_MAX + flows;
+        let empty = Slot {
+            address: IpAddr::V6(Ipv6Addr::UNSPECIFIED),
+            flows: Queue::EMPTY,
+        };
+        let mut shares = Self {
+            holders: alloc::vec![empty; slots],
+            buckets: Buckets::new(slots),
+            seed,
+            ranks: alloc::vec![Queue::EMPTY; flows + 1],
+            order: Links::new(slots),
+            highest: 0,
+            holder_of: alloc::vec![NONE; flows],
+            flows: Links::new(flows),
+        };
+        for slot in TENANTS_MAX..slots {
+            shares.order.push(&mut shares.ranks[0], slot as u16);
+        }
+        shares
+    }
+
+    /// A flow has begun.
+    pub fn add(&mut self, flow: u16, holder: Holder) {
+        let slot = match holder {
+            Holder::Tenant(tenant) => tenant.index() as u16,
+            Holder::Remote(address) => self.slot_for(network_of(address)),
+        };
+        self.holder_of[usize::from(flow)] = slot;
+        self.rank(slot, |links, flows| links.push(flows, flow));
+    }
+
+    /// A flow had a packet.
+    pub fn renew(&mut self, flow: u16) {
+        let slot = self.holder_of[usize::from(flow)];
+        self.rank(slot, |links, flows| links.renew(flows, flow));
+    }
+
+    /// A flow is over.
+    pub fn remove(&mut self, flow: u16) {
+        let slot = self.holder_of[usize::from(flow)];
+        self.rank(slot, |links, flows| links.remove(flows, flow));
+        let Slot { address, flows } = self.holders[usize::from(slot)];
+        if flows.length == 0 && is_remote(slot) {
+            self.buckets.remove(self.seed.address(address), slot);
+        }
+    }
+
+    /// The longest silent flow of the remote address that has most, if there is any.
+    pub fn heaviest(&self) -> Option<u16> {
+        let heaviest = self.ranks[self.highest].head;
+        let flows = self.holders.get(usize::from(heaviest))?.flows;
+        (flows.head != NONE).then_some(flows.head)
+    }
+
+    /// The longest silent flow that a tenant began, and how many it has.
+    pub fn of_tenant(&self, tenant: Tenant) -> (Option<u16>, usize) {
+        let flows = self.holders[tenant.index()].flows;
+        let oldest = (flows.head != NONE).then_some(flows.head);
+        (oldest, usize::from(flows.length))
+    }
+
+    /// Remote addresses with the number of their flows, the most first.
+    pub fn iter(&self) -> impl Iterator<Item = (IpAddr, usize)> {
+        let ranks = (1..=self.highest).rev();
+        ranks.flat_map(move |rank| {
+            let slots = self.order.iter(&self.ranks[rank]);
+            slots.map(move |slot| (self.holders[usize::from(slot)].address, rank))
+        })
+    }
+
+    /// Changes the flows of a holder and moves it to the end of the rank that it has then.
+    fn rank(&mut self, slot: u16, change: impl FnOnce(&mut Links, &mut Queue)) {
+        let flows = &mut self.holders[usize::from(slot)].flows;
+        let before = usize::from(flows.length);
+        change(&mut self.flows, flows);
+        let after = usize::from(flows.length);
+        if !is_remote(slot) {
+            return;
+        }
+        if before == after {
+            self.order.renew(&mut self.ranks[after], slot);
+            return;
+        }
+        self.order.remove(&mut self.ranks[before], slot);
+        self.order.push(&mut self.ranks[after], slot);
+        self.highest = self.highest.max(after);
+        if self.ranks[self.highest].length == 0 {
+            // The last one there has moved to the rank below.
+            self.highest = after;
+        }
+    }
+
+    /// The slot of a remote address; a new address gets a free one.
+    fn slot_for(&mut self, address: IpAddr) -> u16 {
+        let hash = self.seed.address(address);
+        let is_it = |slot: usize| self.holders[slot].address == address;
+        if let Some(slot) = self.buckets.find(hash, is_it) {
+            return slot;
+        }
+        let slot = self.ranks[0].head;
+        invariant!(slot != NONE, "more holders than flows");
+        self.holders[usize::from(slot)].address = address;
+        self.buckets.insert(hash, slot);
+        slot
+    }
+}
+
+const fn is_remote(slot: u16) -> bool {
+    slot as usize >= TENANTS_MAX
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rayos_base::prng::Prng;
+    use std::vec::Vec;
+
+    const FLOWS: u16 = 60;
+
+    fn holder(number: u64) -> Holder {
+        match number {
+            0 => Holder::Tenant(Tenant::KERNEL),
+            1 => Holder::Tenant(Tenant::new(3).unwrap()),
+            _ => Holder::Remote(core::net::Ipv4Addr::from_bits(number as u32).into()),
+        }
+    }
+
+    #[test]
+    fn the_address_with_most_flows_gives_way_as_a_plain_list_says() {
+        let mut shares = Shares::new(usize::from(FLOWS), Hash::new(1));
+        // Flows with their holders, the longest silent first.
+        let mut list: Vec<(u16, u64)> = Vec::new();
+        let mut prng = Prng::new(2);
+        for _ in 0..100_000 {
+            let flow = prng.below(u64::from(FLOWS)) as u16;
+            match list.iter().position(|(own, _)| *own == flow) {
+                Some(place) => {
+                    let entry = list.remove(place);
+                    match prng.one_in(2) {
+                        true => shares.remove(flow),
+                        false => {
+                            shares.renew(flow);
+                            list.push(entry);
+                        }
+                    }
+                }
+                None => {
+                    // Some come often.
+                    let limit = 1 + prng.below(12);
+                    let number = prng.below(limit);
+                    shares.add(flow, holder(number));
+                    list.push((flow, number));
+                }
+            }
+            let count = |number| list.iter().filter(|(_, own)| *own == number).count();
+            let most = (2..12).map(count).max().unwrap();
+            let heaviest = shares.heaviest();
+            let number = list.iter().find(|(own, _)| Some(*own) == heaviest);
+            let number = number.map(|(_, number)| *number);
+            assert_eq!(number.map(count).unwrap_or_default(), most);
+            let oldest = |number| list.iter().find(|(_, own)| *own == number);
+            assert_eq!(heaviest, number.and_then(oldest).map(|(flow, _)| *flow));
+            let (oldest, count) = (oldest(1).map(|(flow, _)| *flow), count(1));
+            assert_eq!(shares.of_tenant(Tenant::new(3).unwrap()), (oldest, count));
+            assert!(
+                shares
+                    .iter()
+                    .is_sorted_by_key(|(_, count)| usize::MAX - count)
+            );
+        }
+    }
+
+    #[test]
+    fn a_network_of_ipv6_counts_as_one_address() {
+        let mut shares = Shares::new(4, Hash::new(1));
+        let remote = |address: &str| Holder::Remote(address.parse().unwrap());
+        shares.add(0, remote("10.0.0.1"));
+        shares.add(1, remote("fd00::1"));
+        shares.add(2, remote("fd00::ffff:2"));
+        shares.add(3, remote("fd00:0:0:1::2"));
+        assert_eq!(shares.heaviest(), Some(1));
+        let network = "fd00::".parse().unwrap();
+        assert_eq!(shares.iter().next(), Some((network, 2)));
+    }
+}

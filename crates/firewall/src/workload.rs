@@ -1,0 +1,100 @@
+//! A workload for measuring: packets of a busy node, and a long list of rules.
+//!
+//! Ten of twelve packets belong to 64 connections, which open anew after 12 packets each way.
+//! One comes from a denied host that tries port after port, and one from a stranger who
+//! comes once. All rules deny: the first one that host, each of the others a port.
+
+use crate::flow::{ACK, SYN};
+use crate::{Firewall, PortRange, Prefix, Rule, Verdict};
+use core::net::{IpAddr, Ipv4Addr};
+use rayos_base::tenant::Tenant;
+use rayos_socket::packet::{Direction, PacketFacts, protocol};
+
+/// Adding more would take longer than a command may.
+pub const RULES: usize = 256;
+const OURS: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 2, 15));
+const SERVER: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 7));
+const SCANNER: IpAddr = IpAddr::V4(Ipv4Addr::new(203, 0, 113, 9));
+const STRANGERS: u32 = 0xc633_0000;
+const DENIED_PORTS: u16 = 1_000;
+const CONNECTIONS: u32 = 64;
+const PACKETS_EACH_WAY: u32 = 12;
+
+/// A firewall as it is after a boot, with `RULES` rules.
+pub fn firewall(seed: u64) -> Firewall {
+    let mut firewall = Firewall::new(seed, 0);
+    let mut scanner = Rule::any(Verdict::Deny);
+    scanner.source.prefix = Some(Prefix::host(SCANNER));
+    let ports = (DENIED_PORTS..).map(|port| {
+        let mut rule = Rule::any(Verdict::Deny);
+        (rule.direction, rule.protocol) = (Some(Direction::In), Some(protocol::TCP));
+        rule.destination.ports = PortRange::new(port, port);
+        rule
+    });
+    for rule in [scanner].into_iter().chain(ports).take(RULES) {
+        let added = firewall.add(rule, None);
+        invariant!(added.is_ok(), "a new firewall has no room for its rules");
+    }
+    firewall
+}
+
+/// The packet with this number.
+pub fn packet(number: u32) -> PacketFacts {
+    let (round, step) = (number / 12, number % 12);
+    match step {
+        10 => incoming(SCANNER, 7, round as u16, SYN),
+        11 => incoming(stranger(round), 9, 22, SYN),
+        _ => {
+            let exchange = round * 5 + step / 2;
+            let (turn, connection) = (exchange / CONNECTIONS, exchange % CONNECTIONS);
+            let (opened, sent) = (turn / PACKETS_EACH_WAY, turn % PACKETS_EACH_WAY);
+            let port = 40_000 + (connection + CONNECTIONS * (opened % 8)) as u16;
+            let answer = incoming(SERVER, 80, port, ACK);
+            match (step % 2, sent) {
+                (1, _) => answer,
+                (_, 0) => answered(answer, SYN),
+                _ => answered(answer, ACK),
+            }
+        }
+    }
+}
+
+/// A packet that only the last rule matches, from a host that has not come before.
+pub fn last_rule_packet(number: u32) -> PacketFacts {
+    let port = DENIED_PORTS + RULES as u16 - 2;
+    incoming(stranger(number), 9, port, SYN)
+}
+
+fn stranger(number: u32) -> IpAddr {
+    Ipv4Addr::from_bits(STRANGERS + number % (1 << 17)).into()
+}
+
+fn incoming(source: IpAddr, from: u16, to: u16, tcp_flags: u8) -> PacketFacts {
+    PacketFacts {
+        direction: Direction::In,
+        interface: 1,
+        tenant: Tenant::KERNEL,
+        source,
+        destination: OURS,
+        protocol: protocol::TCP,
+        source_port: from,
+        destination_port: to,
+        tcp_flags,
+        icmp_type: 0,
+        quoted: None,
+        bytes: 100,
+    }
+}
+
+/// What goes the other way.
+fn answered(packet: PacketFacts, tcp_flags: u8) -> PacketFacts {
+    PacketFacts {
+        direction: Direction::Out,
+        source: packet.destination,
+        destination: packet.source,
+        source_port: packet.destination_port,
+        destination_port: packet.source_port,
+        tcp_flags,
+        ..packet
+    }
+}

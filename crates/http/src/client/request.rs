@@ -1,0 +1,55 @@
+//! The request of a fetch, which goes out as fast as the stream takes it.
+
+use super::url::{Authority, Url};
+use alloc::boxed::Box;
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::fmt::Write;
+use rayos_socket::stream::{StreamId, Streams};
+
+/// What a POST sends.
+pub struct Posted {
+    pub content_type: &'static str,
+    pub body: Box<[u8]>,
+}
+
+pub struct Outgoing {
+    bytes: Vec<u8>,
+    sent: usize,
+}
+
+impl Outgoing {
+    pub fn new(url: &Url, posted: Option<&Posted>, headers: &str) -> Self {
+        let mut head = String::new();
+        let method = if posted.is_some() { "POST" } else { "GET" };
+        let (path, host) = (&url.path, Authority(url));
+        // Writing to a string cannot fail.
+        let _ = write!(
+            head,
+            "{method} {path} HTTP/1.1\r\nHost: {host}\r\nUser-Agent: RayOS\r\nAccept: */*\r\nConnection: close\r\n"
+        );
+        head.push_str(headers);
+        if let Some(Posted { content_type, body }) = posted {
+            let length = body.len();
+            let _ = write!(
+                head,
+                "Content-Type: {content_type}\r\nContent-Length: {length}\r\n"
+            );
+        }
+        head.push_str("\r\n");
+        let mut bytes = head.into_bytes();
+        bytes.extend(posted.iter().flat_map(|posted| &posted.body));
+        Self { bytes, sent: 0 }
+    }
+
+    /// Writes as many bytes as there is room for, and says how many.
+    pub fn write(&mut self, stream: StreamId, streams: &mut dyn Streams) -> usize {
+        let count = streams.write(stream, &self.bytes[self.sent..]);
+        self.sent += count;
+        count
+    }
+
+    pub const fn is_sent(&self) -> bool {
+        self.sent == self.bytes.len()
+    }
+}

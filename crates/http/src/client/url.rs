@@ -1,0 +1,179 @@
+//! A URL of the form `http[s]://HOST:PORT/PATH?QUERY` (RFC 3986).
+
+use alloc::boxed::Box;
+use alloc::string::{String, ToString};
+use core::fmt;
+use core::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use rayos_base::limits::HTTP_URL_MAX;
+use rayos_dns::Name;
+use rayos_socket::stream::Protection;
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Host {
+    Address(IpAddr),
+    Name(Box<Name>),
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Url {
+    pub is_https: bool,
+    /// The scheme was `h3`: HTTPS over QUIC.
+    pub is_http3: bool,
+    pub host: Host,
+    pub port: u16,
+    /// With the query; begins with a slash.
+    pub path: Box<str>,
+}
+
+impl Url {
+    /// Reads a URL as people type it: `http://` may be missing.
+    pub fn parse(text: &str) -> Result<Self, &'static str> {
+        if text.len() > HTTP_URL_MAX {
+            return Err("the URL is longer than 1024 bytes");
+        }
+        if !text.bytes().all(|byte| byte.is_ascii_graphic()) {
+            return Err("a URL has no spaces and only ASCII characters; escape others as %20");
+        }
+        let (is_https, rest) = match text.split_once("://") {
+            Some((scheme, rest)) if scheme.eq_ignore_ascii_case("http") => (false, rest),
+            Some((scheme, rest)) if scheme.eq_ignore_ascii_case("https") => (true, rest),
+            Some((scheme, rest)) if scheme.eq_ignore_ascii_case("h3") => (true, rest),
+            Some(_) => return Err("unsupported scheme; use http:// or https://"),
+            None => (false, text),
+        };
+        let rest = rest.split('#').next().unwrap_or_default();
+        let end = rest.find(['/', '?']).unwrap_or(rest.len());
+        let (authority, path) = rest.split_at(end);
+        if authority.contains('@') {
+            return Err("a user name and password are not supported");
+        }
+        let (host, port) = split_port(authority, default_port(is_https))?;
+        let mut whole = String::new();
+        if !path.starts_with('/') {
+            whole.push('/');
+        }
+        whole.push_str(path);
+        Ok(Self {
+            is_https,
+            is_http3: text
+                .get(..5)
+                .is_some_and(|it| it.eq_ignore_ascii_case("h3://")),
+            host: parse_host(host).ok_or("the host is neither a name nor an address")?,
+            port,
+            path: whole.into(),
+        })
+    }
+
+    /// `None` when the host is a name.
+    pub const fn address(&self) -> Option<IpAddr> {
+        match &self.host {
+            Host::Address(address) => Some(*address),
+            Host::Name(_) => None,
+        }
+    }
+
+    /// How the connection to its server is protected.
+    pub fn protection(&self) -> Protection {
+        match &self.host {
+            _ if !self.is_https => Protection::None,
+            Host::Address(address) => Protection::Tls(address.to_string().into()),
+            Host::Name(name) => Protection::Tls(name.to_string().into()),
+        }
+    }
+
+    const fn scheme(&self) -> &'static str {
+        match (self.is_https, self.is_http3) {
+            (_, true) => "h3",
+            (true, _) => "https",
+            (false, _) => "http",
+        }
+    }
+
+    /// Where an answer sends its receiver (RFC 9110, 10.2.2).
+    pub fn join(&self, location: &str) -> Result<Self, &'static str> {
+        if location.contains("://") {
+            let next = Self::parse(location)?;
+            return match self.is_https && !next.is_https {
+                true => Err("it leads from https to http"),
+                false => Ok(next),
+            };
+        }
+        if location.starts_with("//") {
+            return Self::parse(&alloc::format!("{}:{location}", self.scheme()));
+        }
+        let own = self.path.split('?').next().unwrap_or_default();
+        let folder = own.rfind('/').map_or("/", |slash| &own[..=slash]);
+        let mut path = String::from(match location.bytes().next() {
+            Some(b'/') => "",
+            Some(b'?') | None => own,
+            Some(_) => folder,
+        });
+        path.push_str(location.split('#').next().unwrap_or_default());
+        let is_fine =
+            path.len() <= HTTP_URL_MAX && path.bytes().all(|byte| byte.is_ascii_graphic());
+        match is_fine {
+            true => Ok(Self {
+                path: path.into(),
+                ..self.clone()
+            }),
+            false => Err("the new location is not a valid URL"),
+        }
+    }
+}
+
+impl fmt::Display for Host {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Address(IpAddr::V6(address)) => write!(f, "[{address}]"),
+            Self::Address(address) => address.fmt(f),
+            Self::Name(name) => name.fmt(f),
+        }
+    }
+}
+
+/// Host and port, as the header `Host` has them.
+pub struct Authority<'a>(pub &'a Url);
+
+impl fmt::Display for Authority<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.host.fmt(f)?;
+        match self.0.port {
+            port if port == default_port(self.0.is_https) => Ok(()),
+            port => write!(f, ":{port}"),
+        }
+    }
+}
+
+impl fmt::Display for Url {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}://{}{}", self.scheme(), Authority(self), self.path)
+    }
+}
+
+const fn default_port(is_https: bool) -> u16 {
+    if is_https { 443 } else { 80 }
+}
+
+fn split_port(authority: &str, default: u16) -> Result<(&str, u16), &'static str> {
+    let after_brackets = authority.rfind(']').map_or(0, |at| at + 1);
+    let Some(colon) = authority[after_brackets..].rfind(':') else {
+        return Ok((authority, default));
+    };
+    let (host, port) = authority.split_at(after_brackets + colon);
+    let port = port[1..].parse().ok().filter(|port| *port != 0);
+    Ok((
+        host,
+        port.ok_or("the port must be a number from 1 to 65535")?,
+    ))
+}
+
+fn parse_host(host: &str) -> Option<Host> {
+    if let Some(rest) = host.strip_prefix('[') {
+        let address: Ipv6Addr = rest.strip_suffix(']')?.parse().ok()?;
+        return Some(Host::Address(address.into()));
+    }
+    match host.parse::<Ipv4Addr>() {
+        Ok(address) => Some(Host::Address(address.into())),
+        Err(_) => Name::parse(host).map(|name| Host::Name(Box::new(name))),
+    }
+}

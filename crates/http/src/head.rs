@@ -1,0 +1,392 @@
+//! Parses the request line and the headers; errors live here.
+//!
+//! What two servers could understand differently is refused (RFC 9112, 11.2): a body
+//! announced twice, a name with a blank behind it, two hosts.
+
+use crate::request::{Framing, Method, RequestHead};
+use crate::status::Status;
+use crate::websocket::Handshake;
+use core::mem::MaybeUninit;
+use httparse::Header;
+use rayos_base::limits::{
+    HTTP_BODY_BYTES_MAX, HTTP_HEADER_BYTES_MAX, HTTP_HEADERS_MAX, HTTP_REQUEST_LINE_MAX,
+};
+
+/// Why a request is not answered but refused, and what its sender can do.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Problem {
+    pub status: Status,
+    pub sentence: &'static str,
+}
+
+const fn problem(status: Status, sentence: &'static str) -> Problem {
+    Problem { status, sentence }
+}
+
+const fn malformed(sentence: &'static str) -> Problem {
+    problem(Status::BAD_REQUEST, sentence)
+}
+
+pub const LINE_TOO_LONG: Problem = problem(
+    Status::URI_TOO_LONG,
+    "the request line is longer than 2048 bytes",
+);
+pub const HEAD_TOO_LONG: Problem = problem(
+    Status::HEADERS_TOO_LARGE,
+    "the headers are longer than 8192 bytes",
+);
+pub const BODY_TOO_LONG: Problem = problem(
+    Status::CONTENT_TOO_LARGE,
+    "the body is longer than 2048 bytes",
+);
+pub const BAD_CHUNK: Problem = malformed("the body is not a valid sequence of chunks");
+const TWO_LENGTHS: Problem = malformed("the length of the body is given twice");
+const EMPTY_LINE: Problem = malformed("there is an empty line in the middle of the headers");
+const BAD_LINE: Problem = malformed("the first line is not METHOD TARGET HTTP/1.1");
+const OTHER_VERSION: Problem = problem(Status::VERSION_NOT_SUPPORTED, "only HTTP/1.x is supported");
+
+/// Where the head ends in bytes that begin with one; looks at those from `looked_at` on.
+///
+/// Ends of lines may lack their carriage return (RFC 9112, 2.2).
+pub fn find_end(bytes: &[u8], looked_at: usize) -> Result<Option<usize>, Problem> {
+    if bytes
+        .first()
+        .is_some_and(|first| !first.is_ascii_uppercase())
+    {
+        return Err(malformed("this is not an HTTP request"));
+    }
+    // The end may have begun in what was looked at before.
+    let mut at = looked_at.saturating_sub(2);
+    while let Some(offset) = bytes[at..].iter().position(|byte| *byte == b'\n') {
+        let next = at + offset + 1;
+        match &bytes[next..] {
+            [b'\n', ..] => return bounded(next + 1, bytes).map(Some),
+            [b'\r', b'\n', ..] => return bounded(next + 2, bytes).map(Some),
+            _ => at = next,
+        }
+    }
+    bounded(bytes.len(), bytes).map(|_| None)
+}
+
+fn bounded(length: usize, bytes: &[u8]) -> Result<usize, Problem> {
+    let mut line = bytes.iter().take(HTTP_REQUEST_LINE_MAX + 1);
+    if length > HTTP_REQUEST_LINE_MAX && !line.any(|byte| *byte == b'\n') {
+        return Err(LINE_TOO_LONG);
+    }
+    match length <= HTTP_HEADER_BYTES_MAX {
+        true => Ok(length),
+        false => Err(HEAD_TOO_LONG),
+    }
+}
+
+/// Reads a head that `find_end` has found whole.
+pub fn parse(bytes: &[u8]) -> Result<RequestHead<'_>, Problem> {
+    let head = parse_head(bytes)?;
+    // The service says how long a file may be.
+    let is_file = head.method == Method::Put;
+    match head.framing {
+        Framing::Length(length) if length > HTTP_BODY_BYTES_MAX && !is_file => Err(BODY_TOO_LONG),
+        _ => Ok(head),
+    }
+}
+
+/// The same, whatever the length of the body.
+pub fn parse_head(bytes: &[u8]) -> Result<RequestHead<'_>, Problem> {
+    let mut room = [const { MaybeUninit::<Header<'_>>::uninit() }; HTTP_HEADERS_MAX];
+    let mut parsed = httparse::Request::new(&mut []);
+    match parsed.parse_with_uninit_headers(bytes, &mut room) {
+        Ok(httparse::Status::Complete(length)) if length == bytes.len() => {}
+        Ok(_) => return Err(EMPTY_LINE),
+        Err(httparse::Error::Version) => return parse_later_version(bytes),
+        Err(error) => return Err(refusal(error)),
+    }
+    let (method, target) = (parsed.method, parsed.path);
+    let line = (method.unwrap_or_default(), target.unwrap_or_default());
+    understand(line, parsed.version == Some(1), parsed.headers)
+}
+
+/// HTTP/1.2 and later minor versions are read as HTTP/1.1 (RFC 9110, 2.5); `httparse` knows
+/// only those that exist.
+fn parse_later_version(bytes: &[u8]) -> Result<RequestHead<'_>, Problem> {
+    let (line, fields) = match bytes.iter().position(|byte| *byte == b'\n') {
+        Some(end) => bytes.split_at(end + 1),
+        None => (bytes, &[][..]),
+    };
+    let line = core::str::from_utf8(line).map_err(|_| BAD_LINE)?;
+    let mut words = line.trim_ascii_end().split(' ');
+    let (Some(method), Some(target), Some(version), None) =
+        (words.next(), words.next(), words.next(), words.next())
+    else {
+        return Err(BAD_LINE);
+    };
+    if target.bytes().any(|byte| byte.is_ascii_control()) {
+        return Err(BAD_LINE);
+    }
+    match version.strip_prefix("HTTP/").map(str::as_bytes) {
+        Some([b'1', b'.', b'2'..=b'9']) => {}
+        Some([b'0'..=b'9', b'.', b'0'..=b'9']) => return Err(OTHER_VERSION),
+        _ => return Err(BAD_LINE),
+    }
+    let mut room = [httparse::EMPTY_HEADER; HTTP_HEADERS_MAX];
+    match httparse::parse_headers(fields, &mut room) {
+        Ok(httparse::Status::Complete((length, headers))) if length == fields.len() => {
+            understand((method, target), true, headers)
+        }
+        Ok(_) => Err(EMPTY_LINE),
+        Err(error) => Err(refusal(error)),
+    }
+}
+
+fn understand<'a>(
+    (method, target): (&'a str, &'a str),
+    is_version_1_1: bool,
+    headers: &[Header<'a>],
+) -> Result<RequestHead<'a>, Problem> {
+    let method = Method::parse(method).ok_or(problem(
+        Status::NOT_IMPLEMENTED,
+        "unknown method; use GET or POST",
+    ))?;
+    let mut fields = Fields::default();
+    for header in headers {
+        fields.add(header)?;
+    }
+    let target = Target::parse(method, target)?;
+    if is_version_1_1 && fields.host.is_none() {
+        return Err(malformed("the Host header is missing"));
+    }
+    Ok(RequestHead {
+        method,
+        path: target.path,
+        query: target.query,
+        host: target.authority.or(fields.host),
+        accept: fields.accept,
+        authorization: fields.authorization,
+        origin: fields.origin,
+        if_none_match: fields.if_none_match,
+        trace: fields.trace.filter(|_| !fields.has_two_traces),
+        trace_state: fields.trace_state,
+        websocket: fields.websocket,
+        framing: fields.framing(method, is_version_1_1)?,
+        expects_continue: fields.expects_continue && is_version_1_1,
+        keeps_alive: !fields.closes && (is_version_1_1 || fields.keeps_alive),
+        is_version_1_1,
+    })
+}
+
+fn refusal(error: httparse::Error) -> Problem {
+    match error {
+        httparse::Error::TooManyHeaders => {
+            problem(Status::HEADERS_TOO_LARGE, "there are more than 64 headers")
+        }
+        httparse::Error::HeaderName => malformed("invalid character in the name of a header"),
+        httparse::Error::HeaderValue => malformed("control character in the value of a header"),
+        _ => BAD_LINE,
+    }
+}
+
+/// What is asked for, taken apart.
+struct Target<'a> {
+    path: &'a str,
+    query: Option<&'a str>,
+    authority: Option<&'a str>,
+}
+
+impl<'a> Target<'a> {
+    fn parse(method: Method, text: &'a str) -> Result<Self, Problem> {
+        if text == "*" && method == Method::Options {
+            return Ok(Self {
+                path: text,
+                query: None,
+                authority: None,
+            });
+        }
+        // As a proxy is asked; every server must take it (RFC 9112, 3.2.2).
+        let scheme = (!text.starts_with('/')).then(|| text.split_once("://"));
+        let (authority, rest) = match scheme.flatten() {
+            Some((scheme, rest)) if is_web(scheme) => {
+                let end = rest.find(['/', '?']).unwrap_or(rest.len());
+                let (authority, path) = rest.split_at(end);
+                (Some(authority), if path.is_empty() { "/" } else { path })
+            }
+            _ => (None, text),
+        };
+        if !rest.starts_with('/') || rest.contains('#') {
+            return Err(malformed(
+                "the target is not a path that begins with a slash",
+            ));
+        }
+        let (path, query) = match rest.split_once('?') {
+            Some((path, query)) => (path, Some(query)),
+            None => (rest, None),
+        };
+        Ok(Self {
+            path,
+            query,
+            authority,
+        })
+    }
+}
+
+/// The header lines that matter here.
+#[derive(Default)]
+struct Fields<'a> {
+    host: Option<&'a str>,
+    length: Option<usize>,
+    is_chunked: bool,
+    accept: Option<&'a [u8]>,
+    authorization: Option<&'a [u8]>,
+    origin: Option<&'a [u8]>,
+    if_none_match: Option<&'a [u8]>,
+    trace: Option<&'a [u8]>,
+    trace_state: Option<&'a [u8]>,
+    /// Then nobody knows which one is meant.
+    has_two_traces: bool,
+    websocket: Handshake<'a>,
+    expects_continue: bool,
+    closes: bool,
+    keeps_alive: bool,
+}
+
+impl<'a> Fields<'a> {
+    fn add(&mut self, header: &Header<'a>) -> Result<(), Problem> {
+        let (name, value) = (header.name, header.value.trim_ascii());
+        // A look at the length first spares most of the comparisons.
+        let is = |other: &str| name.eq_ignore_ascii_case(other);
+        match name.len() {
+            4 if is("host") => self.set_host(value),
+            6 if is("accept") => {
+                self.accept = Some(value);
+                Ok(())
+            }
+            6 if is("expect") => self.set_expectation(value),
+            6 if is("origin") => only_once(&mut self.origin, value),
+            10 if is("tracestate") => {
+                self.trace_state = Some(value);
+                Ok(())
+            }
+            11 if is("traceparent") => {
+                self.has_two_traces |= self.trace.replace(value).is_some();
+                Ok(())
+            }
+            10 if is("connection") => {
+                self.set_connection(value);
+                Ok(())
+            }
+            13 if is("authorization") => only_once(&mut self.authorization, value),
+            13 if is("if-none-match") => {
+                self.if_none_match = Some(value);
+                Ok(())
+            }
+            14 if is("content-length") => self.set_length(value),
+            17 if is("transfer-encoding") => self.set_encoding(value),
+            7 if is("upgrade") => {
+                self.websocket.upgrade = Some(value);
+                Ok(())
+            }
+            17 if is("sec-websocket-key") => only_once(&mut self.websocket.key, value),
+            21 if is("sec-websocket-version") => only_once(&mut self.websocket.version, value),
+            22 if is("sec-websocket-protocol") => only_once(&mut self.websocket.protocols, value),
+            _ => Ok(()),
+        }
+    }
+
+    fn set_host(&mut self, value: &'a [u8]) -> Result<(), Problem> {
+        let text = core::str::from_utf8(value)
+            .ok()
+            .filter(|text| is_authority(text));
+        match (self.host, text) {
+            (None, Some(text)) => self.host = Some(text),
+            (Some(_), _) => return Err(malformed("there are two Host headers")),
+            (None, None) => {
+                return Err(malformed(
+                    "the Host header is neither a name nor an address",
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    fn set_expectation(&mut self, value: &[u8]) -> Result<(), Problem> {
+        self.expects_continue = value.eq_ignore_ascii_case(b"100-continue");
+        match self.expects_continue {
+            true => Ok(()),
+            false => Err(problem(
+                Status::EXPECTATION_FAILED,
+                "the only supported expectation is 100-continue",
+            )),
+        }
+    }
+
+    fn set_connection(&mut self, value: &[u8]) {
+        for option in value.split(|byte| *byte == b',') {
+            let option = option.trim_ascii();
+            self.closes |= option.eq_ignore_ascii_case(b"close");
+            self.keeps_alive |= option.eq_ignore_ascii_case(b"keep-alive");
+        }
+    }
+
+    fn set_length(&mut self, value: &[u8]) -> Result<(), Problem> {
+        if self.length.is_some() {
+            return Err(TWO_LENGTHS);
+        }
+        let digits = core::str::from_utf8(value)
+            .ok()
+            .filter(|text| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit()))
+            .ok_or(malformed("Content-Length is not a number"))?;
+        // A number too large for the machine is too long as well.
+        self.length = Some(digits.parse().unwrap_or(usize::MAX));
+        Ok(())
+    }
+
+    fn set_encoding(&mut self, value: &[u8]) -> Result<(), Problem> {
+        if self.is_chunked {
+            return Err(TWO_LENGTHS);
+        }
+        self.is_chunked = value.eq_ignore_ascii_case(b"chunked");
+        match self.is_chunked {
+            true => Ok(()),
+            false => Err(problem(
+                Status::NOT_IMPLEMENTED,
+                "the only supported transfer encoding is chunked",
+            )),
+        }
+    }
+
+    fn framing(&self, method: Method, is_version_1_1: bool) -> Result<Framing, Problem> {
+        let is_file = method == Method::Put;
+        match (self.is_chunked, self.length) {
+            (true, None) if is_file => Err(problem(
+                Status::LENGTH_REQUIRED,
+                "the length of the file is missing; send it in Content-Length",
+            )),
+            (true, Some(_)) => Err(TWO_LENGTHS),
+            (true, None) if !is_version_1_1 => Err(malformed("HTTP/1.0 has no chunks")),
+            (true, None) => Ok(Framing::Chunked),
+            (false, None | Some(0)) => Ok(Framing::None),
+            (false, Some(length)) => Ok(Framing::Length(length)),
+        }
+    }
+}
+
+/// RFC 9110, 5.6.2.
+pub fn is_token(word: &[u8]) -> bool {
+    let is_valid = |byte: &u8| byte.is_ascii_alphanumeric() || b"-!#$%&'*+.^_`|~".contains(byte);
+    !word.is_empty() && word.iter().all(is_valid)
+}
+
+fn is_web(scheme: &str) -> bool {
+    scheme.eq_ignore_ascii_case("http") || scheme.eq_ignore_ascii_case("https")
+}
+
+fn only_once<'a>(field: &mut Option<&'a [u8]>, value: &'a [u8]) -> Result<(), Problem> {
+    match field.replace(value) {
+        None => Ok(()),
+        Some(_) => Err(malformed("a header is given twice that may be given once")),
+    }
+}
+
+/// A name or an address, with a port perhaps; an empty one is allowed (RFC 9112, 3.2).
+fn is_authority(text: &str) -> bool {
+    text.bytes()
+        .all(|byte| byte.is_ascii_alphanumeric() || b"-._:[]%".contains(&byte))
+}

@@ -1,0 +1,379 @@
+//! One HTTP/2 connection, as server or as client, and its streams.
+//!
+//! A stream has a `key` in the id that the layer above knows, and a `number` on the wire. They differ because a client
+//! must number its streams in the order in which it sends their heads.
+//! Invariant: `open` has the streams that the protocol counts; `streams` also has those that wait for their release.
+
+use super::frame::{self, Reason, WINDOW_DEFAULT, emit};
+use super::head::RequestTraits;
+use super::incoming::Incoming;
+use super::memory::{Account, Purpose};
+use super::outgoing::Outgoing;
+use super::receive::{CONNECTION_WINDOW, Receiver};
+use super::{HTTP2_HEADER_BYTES_MAX, HTTP2_STREAMS_MAX, Shared};
+use alloc::boxed::Box;
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+use rayos_base::time::{Duration, Instant};
+use rayos_socket::stream::{StreamId, StreamState, Streams};
+
+/// What a connection and a stream are charged beside their buffers.
+pub const CONNECTION_BYTES: usize = 4096;
+pub const STREAM_BYTES: usize = 1024;
+/// The receive window of a stream doubles from the first size to the second while its data is read.
+pub const WINDOW_FIRST: usize = 16 * 1024;
+const WINDOW_LARGEST: usize = 256 * 1024;
+/// nginx closes a connection after so many requests, and drops those that are on their way.
+const REQUESTS_MAX: u32 = 1000;
+/// If a request is given up and the server has been silent this long, the connection may be dead.
+const SUSPECT_AFTER: Duration = Duration::from_secs(5);
+const SETTINGS_WITHIN: Duration = Duration::from_secs(5);
+/// How long a connection without streams is kept. Few servers close theirs earlier than we do.
+const IDLE_AS_SERVER: Duration = Duration::from_secs(60);
+const IDLE_AS_CLIENT: Duration = Duration::from_secs(4);
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Role {
+    Server { port: u16 },
+    Client,
+}
+
+pub struct Stream {
+    /// 0 until a client has sent the head.
+    pub number: u32,
+    pub request: RequestTraits,
+    pub incoming: Incoming,
+    pub outgoing: Outgoing,
+    /// What we may send, less the peer's initial window, which can change.
+    pub send_credit: i64,
+    pub receive_window: i64,
+    pub window_size: usize,
+    /// What it may still send in this round.
+    pub quota: usize,
+    /// A write was cut short, and the writer waits for news.
+    pub is_blocked: bool,
+    pub account: Account,
+    pub charged: usize,
+    pub failure: Option<&'static str>,
+}
+
+pub struct Connection {
+    serial: u32,
+    pub role: Role,
+    pub account: Account,
+    /// `None` once it is closed.
+    pub transport: Option<StreamId>,
+    pub receiver: Receiver,
+    pub out: Vec<u8>,
+    pub streams: BTreeMap<u32, Box<Stream>>,
+    /// Keys by numbers.
+    pub open: BTreeMap<u32, u32>,
+    last_key: u32,
+    pub last_number: u32,
+    /// The peer may not know yet that streams up to this one were reset.
+    pub last_reset: u32,
+    pub send_window: i64,
+    pub peer_initial_window: i64,
+    pub peer_streams_max: usize,
+    /// The next header block must confirm a new table size (RFC 7541, 4.2).
+    pub owes_table_size: bool,
+    /// It takes no new requests.
+    pub is_draining: bool,
+    pub has_blocked: bool,
+    /// When it started, or last released a stream.
+    used_at: Instant,
+    pub heard_at: Instant,
+    charged: usize,
+}
+
+impl Connection {
+    /// `CONNECTION_BYTES` have been charged to the account.
+    pub fn new(
+        now: Instant,
+        serial: u32,
+        role: Role,
+        account: Account,
+        transport: StreamId,
+    ) -> Self {
+        let (mut out, of_role) = match role {
+            Role::Server { .. } => (
+                Vec::new(),
+                (frame::MAX_CONCURRENT_STREAMS, HTTP2_STREAMS_MAX),
+            ),
+            Role::Client => (frame::PREFACE.to_vec(), (frame::ENABLE_PUSH, 0)),
+        };
+        let mut settings = Vec::new();
+        for (setting, value) in [
+            of_role,
+            (frame::INITIAL_WINDOW_SIZE, WINDOW_FIRST),
+            (frame::MAX_HEADER_LIST_SIZE, HTTP2_HEADER_BYTES_MAX),
+        ] {
+            settings.extend_from_slice(&setting.to_be_bytes());
+            settings.extend_from_slice(&(value as u32).to_be_bytes());
+        }
+        emit(&mut out, frame::SETTINGS, 0, 0, &settings);
+        emit(
+            &mut out,
+            frame::WINDOW_UPDATE,
+            0,
+            0,
+            &CONNECTION_WINDOW.to_be_bytes(),
+        );
+        Self {
+            serial,
+            role,
+            account,
+            transport: Some(transport),
+            receiver: Receiver::new(role),
+            out,
+            streams: BTreeMap::new(),
+            open: BTreeMap::new(),
+            last_key: 0,
+            last_number: 0,
+            last_reset: 0,
+            send_window: WINDOW_DEFAULT,
+            peer_initial_window: WINDOW_DEFAULT,
+            peer_streams_max: HTTP2_STREAMS_MAX,
+            owes_table_size: false,
+            is_draining: false,
+            has_blocked: false,
+            used_at: now,
+            heard_at: now,
+            charged: CONNECTION_BYTES,
+        }
+    }
+
+    pub const fn id(&self, key: u32) -> StreamId {
+        StreamId::new(self.serial, key)
+    }
+
+    pub fn tell(&self, key: u32, shared: &mut Shared) {
+        if shared.news.back() != Some(&self.id(key)) {
+            shared.news.push_back(self.id(key));
+        }
+    }
+
+    pub fn takes_request(&self) -> bool {
+        !self.is_draining && self.streams.len() < self.peer_streams_max.max(1)
+    }
+
+    /// Adds a stream for which `charged` bytes have been taken, and returns its key.
+    pub fn add_stream(&mut self, account: Account, charged: usize) -> (u32, &mut Stream) {
+        self.last_key += 1;
+        self.is_draining |= self.role == Role::Client && self.last_key >= REQUESTS_MAX;
+        let stream = Box::new(Stream {
+            number: 0,
+            request: RequestTraits::default(),
+            incoming: Incoming::default(),
+            outgoing: match self.role {
+                Role::Server { .. } => Outgoing::Response(Vec::new()),
+                Role::Client => Outgoing::Request(Vec::new()),
+            },
+            send_credit: 0,
+            receive_window: WINDOW_FIRST as i64,
+            window_size: WINDOW_FIRST,
+            // A round must end, however many streams come.
+            quota: if self.has_blocked { 0 } else { self.quota() },
+            is_blocked: false,
+            account,
+            charged,
+            failure: None,
+        });
+        (
+            self.last_key,
+            self.streams.entry(self.last_key).or_insert(stream),
+        )
+    }
+
+    pub fn state(&self, stream: &Stream) -> StreamState {
+        if stream.failure.is_some() {
+            StreamState::Gone
+        } else if !self.receiver.has_settings {
+            StreamState::Connecting
+        } else if stream.incoming.has_ended && stream.incoming.readable().is_empty() {
+            StreamState::Ended
+        } else {
+            StreamState::Open
+        }
+    }
+
+    /// Lets the peer send more once half of the window has been read.
+    pub fn consume(&mut self, key: u32, count: usize, shared: &mut Shared) {
+        let Some(stream) = self.streams.get_mut(&key) else {
+            return;
+        };
+        stream.incoming.consume(count);
+        let size = stream.window_size;
+        let mut credit = size as i64 - stream.incoming.buffered() as i64 - stream.receive_window;
+        if credit < size as i64 / 2 || stream.incoming.has_ended || stream.failure.is_some() {
+            return;
+        }
+        if size < WINDOW_LARGEST
+            && shared
+                .memory
+                .maybe_take(stream.account, size, Purpose::Speed)
+        {
+            stream.charged += size;
+            stream.window_size += size;
+            credit += size as i64;
+        }
+        stream.receive_window += credit;
+        let increment = (credit as u32).to_be_bytes();
+        emit(
+            &mut self.out,
+            frame::WINDOW_UPDATE,
+            0,
+            stream.number,
+            &increment,
+        );
+    }
+
+    pub fn close_if_complete(&mut self, key: u32) {
+        if let Some(stream) = self.streams.get(&key)
+            && stream.incoming.has_ended
+            && stream.outgoing.has_ended()
+        {
+            self.open.remove(&stream.number);
+            self.receiver.on_stream_complete();
+        }
+    }
+
+    /// Resets the stream, unless both messages are complete.
+    pub fn abort(&mut self, key: u32, shared: &mut Shared) {
+        let Some(stream) = self.streams.get(&key) else {
+            return;
+        };
+        self.is_draining |= self.role == Role::Client
+            && !stream.incoming.has_head
+            && shared.now.since(self.heard_at) >= SUSPECT_AFTER;
+        let reason = match self.role {
+            Role::Client => Reason::Cancelled,
+            // The response did not need the rest of the request (RFC 9113, 8.1).
+            Role::Server { .. } if stream.outgoing.has_ended() => Reason::Done,
+            Role::Server { .. } => Reason::Broken,
+        };
+        match stream.number {
+            0 => self.fail(key, reason.explain().1, shared),
+            number if self.open.contains_key(&number) => self.reset(number, reason, shared),
+            _ => {}
+        }
+    }
+
+    pub fn reset(&mut self, number: u32, reason: Reason, shared: &mut Shared) {
+        reason.count(&mut shared.counters);
+        let (code, sentence) = reason.explain();
+        emit(
+            &mut self.out,
+            frame::RST_STREAM,
+            0,
+            number,
+            &code.to_be_bytes(),
+        );
+        self.last_reset = self.last_reset.max(number);
+        if let Some(key) = self.open.get(&number) {
+            self.fail(*key, sentence, shared);
+        }
+    }
+
+    /// Nothing more goes over the wire. A response that has arrived completely stays valid.
+    pub fn fail(&mut self, key: u32, why: &'static str, shared: &mut Shared) {
+        let Some(stream) = self.streams.get_mut(&key) else {
+            return;
+        };
+        self.open.remove(&stream.number);
+        stream.outgoing = Outgoing::Ended;
+        if self.role != Role::Client || !stream.incoming.has_ended {
+            stream.failure.get_or_insert(why);
+        }
+        self.tell(key, shared);
+    }
+
+    pub fn release(&mut self, key: u32, shared: &mut Shared) {
+        self.finish(key);
+        self.abort(key, shared);
+        if let Some(stream) = self.streams.remove(&key) {
+            shared.memory.give_back(stream.account, stream.charged);
+        }
+        if self.receiver.has_settings {
+            self.used_at = shared.now;
+        }
+    }
+
+    /// Sends what has been collected, pays for what stays buffered, and wakes writers that can go on.
+    pub fn settle(&mut self, below: &mut dyn Streams, shared: &mut Shared) {
+        if self.transport.is_none() {
+            return;
+        }
+        self.flush(below);
+        self.out.shrink_to_fit();
+        let needed = CONNECTION_BYTES + self.out.len() + self.receiver.size();
+        if needed <= self.charged {
+            shared.memory.give_back(self.account, self.charged - needed);
+        } else if !shared
+            .memory
+            .maybe_take(self.account, needed - self.charged, Purpose::Continue)
+        {
+            return self.go_away(Reason::NoMemory, below, shared);
+        }
+        self.charged = needed;
+        if self.is_expired(shared.now) {
+            self.go_away(Reason::Done, below, shared);
+        } else if self.has_blocked && self.out.is_empty() {
+            self.wake_writers(shared);
+        }
+    }
+
+    pub fn is_expired(&self, now: Instant) -> bool {
+        let patience = match self.role {
+            _ if !self.receiver.has_settings => SETTINGS_WITHIN,
+            _ if !self.streams.is_empty() => return false,
+            Role::Client if self.is_draining => Duration::ZERO,
+            Role::Client => IDLE_AS_CLIENT,
+            Role::Server { .. } => IDLE_AS_SERVER,
+        };
+        now.since(self.used_at) >= patience
+    }
+
+    /// Tells the peer why, and closes.
+    pub fn go_away(&mut self, reason: Reason, below: &mut dyn Streams, shared: &mut Shared) {
+        reason.count(&mut shared.counters);
+        let (code, sentence) = reason.explain();
+        let last = if self.role == Role::Client {
+            0
+        } else {
+            self.last_number
+        };
+        let payload = [
+            &last.to_be_bytes(),
+            &code.to_be_bytes(),
+            sentence.as_bytes(),
+        ]
+        .concat();
+        emit(&mut self.out, frame::GOAWAY, 0, 0, &payload);
+        match reason {
+            Reason::FrameSize | Reason::Protocol if !self.receiver.has_settings => {
+                self.close("it does not speak HTTP/2", below, shared);
+            }
+            _ => self.close(sentence, below, shared),
+        }
+    }
+
+    pub fn close(&mut self, why: &'static str, below: &mut dyn Streams, shared: &mut Shared) {
+        self.flush(below);
+        let Some(transport) = self.transport.take() else {
+            return;
+        };
+        // With unread bytes TCP would send a reset instead of the last frames.
+        while let count @ 1.. = below.readable(transport).len() {
+            below.consume(transport, count);
+        }
+        below.finish(transport);
+        below.release(transport);
+        self.out = Vec::new();
+        self.receiver.clear();
+        shared.memory.give_back(self.account, self.charged);
+        for key in self.streams.keys().copied().collect::<Vec<_>>() {
+            self.fail(key, why, shared);
+        }
+    }
+}

@@ -1,0 +1,187 @@
+//! Checks received header fields and writes them as HTTP/1.1 (RFC 9113, 8).
+//!
+//! Invariant: no field can add a line to the text or move the end of the message. `None` means malformed.
+
+use super::hpack::Fields;
+use crate::is_token;
+use alloc::vec::Vec;
+
+/// Headers that HTTP/2 forbids (8.2.2).
+pub const OF_CONNECTION: [&str; 5] = [
+    "connection",
+    "keep-alive",
+    "proxy-connection",
+    "transfer-encoding",
+    "upgrade",
+];
+
+/// What a response's framing depends on.
+#[derive(Clone, Copy, Default)]
+pub struct RequestTraits {
+    pub is_head: bool,
+    pub is_version_1_0: bool,
+    /// It goes to a server over TLS.
+    pub is_https: bool,
+}
+
+pub struct Head {
+    pub text: Vec<u8>,
+    /// What the DATA frames must add up to.
+    pub length: Option<u64>,
+    pub is_chunked: bool,
+    /// A 1xx response: another head follows.
+    pub is_interim: bool,
+}
+
+/// Fields that are not simply copied.
+struct Checked<'a, const N: usize> {
+    pseudo: [Option<&'a [u8]>; N],
+    host: Option<&'a [u8]>,
+    length: Option<u64>,
+    expects_trailers: bool,
+}
+
+fn check<'a, const N: usize>(fields: &'a Fields, pseudo: [&str; N]) -> Option<Checked<'a, N>> {
+    let mut checked = Checked {
+        pseudo: [None; N],
+        host: None,
+        length: None,
+        expects_trailers: false,
+    };
+    let mut has_regular = false;
+    for (name, value) in fields.iter() {
+        let is_valid = match name {
+            [b':', ..] => {
+                let index = pseudo.iter().position(|it| it.as_bytes() == name)?;
+                !has_regular && checked.pseudo[index].replace(value).is_none()
+            }
+            b"host" => checked.host.replace(value).is_none(),
+            b"content-length" => checked.length.replace(number(value)?).is_none(),
+            b"te" => value.eq_ignore_ascii_case(b"trailers"),
+            _ => {
+                is_token(name)
+                    && !name.iter().any(u8::is_ascii_uppercase)
+                    && !OF_CONNECTION.iter().any(|it| it.as_bytes() == name)
+            }
+        };
+        let has_control = value.iter().any(|it| it.is_ascii_control() && *it != b'\t');
+        if !is_valid || has_control || value.trim_ascii().len() != value.len() {
+            return None;
+        }
+        has_regular |= !name.starts_with(b":");
+        checked.expects_trailers |=
+            name == b"trailer" || name == b"content-type" && value.starts_with(b"application/grpc");
+    }
+    Some(checked)
+}
+
+pub fn request(fields: &Fields, ends_stream: bool) -> Option<(Head, RequestTraits)> {
+    let checked = check(fields, [":method", ":scheme", ":path", ":authority"])?;
+    let [method, scheme, path, authority] = checked.pseudo;
+    let method = method.filter(|it| is_token(it))?;
+    let target = match (method, scheme, path) {
+        (b"CONNECT", None, None) => authority?,
+        (b"CONNECT", ..) => return None,
+        (b"OPTIONS", Some(_), Some(path @ b"*")) | (_, Some(_), Some(path @ [b'/', ..])) => path,
+        _ => return None,
+    };
+    let host = authority.or(checked.host)?;
+    let is_of_host = |byte: &u8| byte.is_ascii_graphic() && !b"/\\@?#".contains(byte);
+    if target.iter().any(u8::is_ascii_whitespace)
+        || !host.iter().all(is_of_host)
+        || checked
+            .host
+            .is_some_and(|it| !it.eq_ignore_ascii_case(host))
+    {
+        return None;
+    }
+    let mut text = Vec::with_capacity(fields.size());
+    append(
+        &mut text,
+        &[method, b" ", target, b" HTTP/1.1\r\nhost: ", host, b"\r\n"],
+    );
+    let is_chunked = !ends_stream && checked.length.is_none();
+    // Some servers insist on a length with these methods.
+    let needs_length = matches!(method, b"POST" | b"PUT" | b"PATCH");
+    if ends_stream && checked.length.is_none() && needs_length {
+        text.extend_from_slice(b"content-length: 0\r\n");
+    }
+    write_fields(fields, is_chunked, &mut text);
+    let head = Head {
+        text,
+        length: checked.length,
+        is_chunked,
+        is_interim: false,
+    };
+    Some((
+        head,
+        RequestTraits {
+            is_head: method == b"HEAD",
+            ..RequestTraits::default()
+        },
+    ))
+}
+
+pub fn response(fields: &Fields, ends_stream: bool, request: RequestTraits) -> Option<Head> {
+    let checked = check(fields, [":status"])?;
+    let digits = checked.pseudo[0].filter(|it| it.len() == 3)?;
+    let status = number(digits).filter(|it| *it >= 100 && *it != 101)?;
+    let is_empty = request.is_head || matches!(status, 100..200 | 204 | 304);
+    // Only chunks can be followed by trailers.
+    let wants_chunks = checked.length.is_none() || checked.expects_trailers;
+    let is_chunked = wants_chunks && !(is_empty || ends_stream || request.is_version_1_0);
+    let mut text = Vec::with_capacity(fields.size() + 32);
+    append(
+        &mut text,
+        &[b"HTTP/1.1 ", digits, b" \r\nconnection: close\r\n"],
+    );
+    if ends_stream && checked.length.is_none() && !is_empty {
+        text.extend_from_slice(b"content-length: 0\r\n");
+    }
+    write_fields(fields, is_chunked, &mut text);
+    Some(Head {
+        text,
+        length: if is_empty { Some(0) } else { checked.length },
+        is_chunked,
+        is_interim: status < 200,
+    })
+}
+
+/// Their lines, and the empty one behind them.
+pub fn trailers(fields: &Fields) -> Option<Vec<u8>> {
+    check(fields, []).filter(|it| it.host.is_none() && it.length.is_none())?;
+    let mut text = Vec::new();
+    write_fields(fields, false, &mut text);
+    Some(text)
+}
+
+fn write_fields(fields: &Fields, is_chunked: bool, text: &mut Vec<u8>) {
+    let mut cookies = Vec::new();
+    for (name, value) in fields.iter() {
+        match name {
+            [b':', ..] | b"host" => {}
+            b"content-length" if is_chunked => {}
+            b"cookie" => cookies.push(value),
+            _ => append(text, &[name, b": ", value, b"\r\n"]),
+        }
+    }
+    if !cookies.is_empty() {
+        // HTTP/1.1 has them in one line (8.2.3).
+        append(text, &[b"cookie: ", &cookies.join(&b"; "[..]), b"\r\n"]);
+    }
+    if is_chunked {
+        text.extend_from_slice(b"transfer-encoding: chunked\r\n");
+    }
+    text.extend_from_slice(b"\r\n");
+}
+
+fn append(text: &mut Vec<u8>, parts: &[&[u8]]) {
+    for part in parts {
+        text.extend_from_slice(part);
+    }
+}
+
+pub fn number(digits: &[u8]) -> Option<u64> {
+    let text = core::str::from_utf8(digits).ok()?;
+    text.parse().ok().filter(|_| !text.starts_with('+'))
+}

@@ -1,0 +1,154 @@
+//! HTTP/2 (RFC 9113) as a layer over `Streams`, for users of HTTP/1.1.
+//!
+//! Each HTTP/2 stream appears above as a connection of its own that carries one HTTP/1.1 request and its response, with
+//! trailers behind the last chunk. Connections that do not start with the preface pass through untouched.
+//! Limits: `HTTP2_STREAMS_MAX` and `HTTP2_HEADER_BYTES_MAX` for each connection, and one `Memory` for all.
+
+mod connection;
+mod frame;
+pub(crate) mod head;
+pub(crate) mod hpack;
+mod huffman;
+pub(crate) mod incoming;
+pub(crate) mod memory;
+pub(crate) mod outgoing;
+mod receive;
+mod send;
+mod streams;
+#[cfg(test)]
+mod tests;
+
+use self::connection::Connection;
+use self::memory::Memory;
+use self::streams::Http2Streams;
+use alloc::boxed::Box;
+use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use rayos_base::metric::Usage;
+use rayos_base::time::Instant;
+use rayos_socket::packet::Endpoint;
+use rayos_socket::stream::{StreamId, Streams};
+
+limits! {
+    /// Concurrent streams of one HTTP/2 connection; clients assume this many until they are told.
+    HTTP2_STREAMS_MAX = 100;
+    /// One HTTP/2 header block, compressed or not; a larger one ends the connection.
+    HTTP2_HEADER_BYTES_MAX = 32 * 1024;
+    /// Buffers and receive windows of all HTTP/2 connections; at most a quarter of the heap.
+    HTTP2_MEMORY_BYTES_MAX = 256 << 20;
+}
+
+/// The `failure` of a request that the server did not look at, because it was closing the connection.
+pub const UNPROCESSED: &str = "the server is closing the connection";
+
+counters! {
+    /// What HTTP/2 has carried and refused.
+    pub struct Counters: "http2" {
+        /// HTTP/2 connections from clients.
+        connections_accepted,
+        /// HTTP/2 connections to servers.
+        connections_opened,
+        /// Requests from HTTP/2 clients.
+        streams_accepted,
+        /// Requests to HTTP/2 servers.
+        streams_opened,
+        /// Requests beyond the concurrent streams of a connection.
+        streams_refused,
+        /// Streams and connections that were refused or ended for lack of memory.
+        out_of_memory,
+        /// Messages with invalid headers or a wrong length.
+        malformed_messages,
+        /// Other violations of the protocol.
+        protocol_errors,
+        /// Connections ended for too many cancelled or invalid requests.
+        reset_floods,
+        /// Connections ended for too many frames without content, such as PING and SETTINGS.
+        control_floods,
+        /// Connections ended for a header block in too many frames.
+        continuation_floods,
+        /// Connections ended for a header block that is too large.
+        header_bombs,
+    }
+}
+
+/// What all connections use.
+struct Shared {
+    now: Instant,
+    counters: Counters,
+    memory: Memory,
+    /// For `next_news`.
+    news: VecDeque<StreamId>,
+    /// For `accept`, with their ports.
+    requests: VecDeque<(u16, StreamId)>,
+}
+
+pub struct Http2 {
+    /// By their serial numbers, as in the fields below.
+    connections: BTreeMap<u32, Box<Connection>>,
+    by_transport: BTreeMap<StreamId, u32>,
+    to_servers: BTreeMap<u32, Endpoint>,
+    /// Connections that may have frames to read.
+    unread: BTreeSet<u32>,
+    /// Connections that may have frames to send.
+    touched: BTreeSet<u32>,
+    last_serial: u32,
+    sweep_at: Instant,
+    shared: Shared,
+}
+
+impl Http2 {
+    pub fn new(heap_bytes: usize) -> Self {
+        Self {
+            connections: BTreeMap::new(),
+            by_transport: BTreeMap::new(),
+            to_servers: BTreeMap::new(),
+            unread: BTreeSet::new(),
+            touched: BTreeSet::new(),
+            last_serial: 0,
+            sweep_at: Instant::ZERO,
+            shared: Shared {
+                now: Instant::ZERO,
+                counters: Counters::default(),
+                memory: Memory::new(HTTP2_MEMORY_BYTES_MAX.min(heap_bytes / 4)),
+                news: VecDeque::new(),
+                requests: VecDeque::new(),
+            },
+        }
+    }
+
+    /// Reads what has arrived, and returns the streams for one step. Dropping them sends what was written.
+    pub fn over<'a>(&'a mut self, now: Instant, below: &'a mut dyn Streams) -> impl Streams + 'a {
+        self.shared.now = now;
+        Http2Streams::new(self, below)
+    }
+
+    pub fn next_deadline(&self) -> Option<Instant> {
+        let shared = &self.shared;
+        match self.unread.is_empty() && shared.news.is_empty() && shared.requests.is_empty() {
+            true => (!self.connections.is_empty()).then_some(self.sweep_at),
+            false => Some(Instant::ZERO),
+        }
+    }
+
+    pub fn set_spare_bytes(&mut self, bytes: usize) {
+        self.shared.memory.set_spare(bytes);
+    }
+
+    pub fn connections(&self) -> usize {
+        self.by_transport.len()
+    }
+
+    pub const fn counters(&self) -> &Counters {
+        &self.shared.counters
+    }
+
+    pub fn usage(&self) -> Usage {
+        let usage = self.shared.memory.usage("HTTP2_MEMORY_BYTES_MAX");
+        usage.refused(self.shared.counters.out_of_memory)
+    }
+
+    /// Streams in memory have no news.
+    #[cfg(not(target_os = "none"))]
+    pub fn wake_all(&mut self) {
+        self.unread.extend(self.connections.keys());
+    }
+}

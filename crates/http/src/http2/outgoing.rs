@@ -1,0 +1,198 @@
+//! Splits an HTTP/1.1 message into the header blocks and data to send.
+//!
+//! Only an incomplete head or incomplete trailers are buffered. Data that may not be sent yet stays with the writer.
+
+use super::head::{OF_CONNECTION, RequestTraits, number};
+use crate::Chunked;
+use alloc::vec::Vec;
+use httparse::{EMPTY_HEADER, Header, Status};
+use rayos_base::limits::{HTTP_HEADER_BYTES_MAX, HTTP_HEADERS_MAX};
+
+/// A proxy adds a few headers to those that it has accepted.
+const HEADERS_MAX: usize = HTTP_HEADERS_MAX + 8;
+const HEAD_BYTES_MAX: usize = HTTP_HEADER_BYTES_MAX + 1024;
+
+// A block is at most a few bytes a field longer than its text, so it never needs CONTINUATION.
+const _: () = assert!(HEAD_BYTES_MAX + 8 * HEADERS_MAX < super::frame::PAYLOAD_BYTES_MAX);
+
+/// Appends a field to a block, as HPACK or QPACK has it.
+pub type Encode = fn(&str, &[u8], &mut Vec<u8>);
+
+pub enum Outgoing {
+    /// With what has been written of the head.
+    Request(Vec<u8>),
+    Response(Vec<u8>),
+    Length(u64),
+    /// With what has been written of the trailers.
+    Chunks(Chunked, Vec<u8>),
+    UntilFinish,
+    Ended,
+}
+
+pub enum Piece<'a> {
+    Nothing,
+    Block(Vec<u8>),
+    Data(&'a [u8]),
+}
+
+impl Outgoing {
+    pub const fn has_ended(&self) -> bool {
+        matches!(self, Self::Ended)
+    }
+
+    /// Is the next byte subject to flow control?
+    pub fn is_in_data(&self) -> bool {
+        match self {
+            Self::Length(_) | Self::UntilFinish => true,
+            Self::Chunks(chunks, _) => chunks.is_in_data(),
+            Self::Request(_) | Self::Response(_) | Self::Ended => false,
+        }
+    }
+
+    /// Takes at least one of the bytes; says how many, and what to send. `None` if they are not HTTP.
+    pub fn next<'a>(
+        &mut self,
+        bytes: &'a [u8],
+        request: &mut RequestTraits,
+        encode: Encode,
+    ) -> Option<(usize, Piece<'a>)> {
+        let is_request = matches!(self, Self::Request(_));
+        match self {
+            Self::Request(head) | Self::Response(head) => {
+                let known = head.len();
+                let count = bytes.len().min(HEAD_BYTES_MAX - known);
+                head.extend_from_slice(&bytes[..count]);
+                let mut block = Vec::with_capacity(head.len());
+                let parsed = match is_request {
+                    true => encode_request(head, request, encode, &mut block)?,
+                    false => encode_response(head, *request, encode, &mut block)?,
+                };
+                let Status::Complete((length, body)) = parsed else {
+                    return (count > 0).then_some((count, Piece::Nothing));
+                };
+                *self = body;
+                Some((length - known, Piece::Block(block)))
+            }
+            Self::Length(left) => {
+                let count = (bytes.len() as u64).min(*left) as usize;
+                *self = Self::of_length(*left - count as u64);
+                Some((count, Piece::Data(&bytes[..count])))
+            }
+            Self::Chunks(chunks, _) if chunks.is_in_data() => {
+                let (_, count) = chunks.next(bytes).ok()?;
+                Some((count, Piece::Data(&bytes[..count])))
+            }
+            Self::Chunks(chunks, trailers) => {
+                let mark = bytes.get(..1)?;
+                if chunks.is_in_trailers() {
+                    trailers.extend_from_slice(mark);
+                }
+                chunks
+                    .next(mark)
+                    .ok()
+                    .filter(|_| trailers.len() <= HEAD_BYTES_MAX)?;
+                if !chunks.is_done() {
+                    return Some((1, Piece::Nothing));
+                }
+                let piece = encode_trailers(trailers, encode)?;
+                *self = Self::Ended;
+                Some((1, piece))
+            }
+            Self::UntilFinish => Some((bytes.len(), Piece::Data(bytes))),
+            Self::Ended => Some((bytes.len(), Piece::Nothing)),
+        }
+    }
+
+    const fn of_length(length: u64) -> Self {
+        match length {
+            0 => Self::Ended,
+            _ => Self::Length(length),
+        }
+    }
+}
+
+/// The length of a complete head, and what follows it.
+type Parsed = Status<(usize, Outgoing)>;
+
+fn encode_request(
+    head: &[u8],
+    traits: &mut RequestTraits,
+    encode: Encode,
+    block: &mut Vec<u8>,
+) -> Option<Parsed> {
+    let mut room = [EMPTY_HEADER; HEADERS_MAX];
+    let mut request = httparse::Request::new(&mut room);
+    let Status::Complete(length) = request.parse(head).ok()? else {
+        return Some(Status::Partial);
+    };
+    traits.is_head = request.method == Some("HEAD");
+    traits.is_version_1_0 = request.version == Some(0);
+    encode(":method", request.method?.as_bytes(), block);
+    let scheme = if traits.is_https { "https" } else { "http" };
+    encode(":scheme", scheme.as_bytes(), block);
+    encode(":path", request.path?.as_bytes(), block);
+    let mut headers = request.headers.iter();
+    if let Some(host) = headers.find(|it| it.name.eq_ignore_ascii_case("host")) {
+        encode(":authority", host.value.trim_ascii(), block);
+    }
+    // gRPC servers refuse requests without it.
+    encode("te", b"trailers", block);
+    let body = encode_headers(request.headers, encode, block);
+    Some(Status::Complete((length, body.unwrap_or(Outgoing::Ended))))
+}
+
+fn encode_response(
+    head: &[u8],
+    request: RequestTraits,
+    encode: Encode,
+    block: &mut Vec<u8>,
+) -> Option<Parsed> {
+    let mut room = [EMPTY_HEADER; HEADERS_MAX];
+    let mut response = httparse::Response::new(&mut room);
+    let Status::Complete(length) = response.parse(head).ok()? else {
+        return Some(Status::Partial);
+    };
+    let status = response.code?;
+    let digits = [100, 10, 1].map(|unit| b'0' + (status / unit % 10) as u8);
+    encode(":status", &digits, block);
+    let body = encode_headers(response.headers, encode, block);
+    let next = match status {
+        ..100 | 101 => return None,
+        100..200 => Outgoing::Response(Vec::new()),
+        204 | 304 => Outgoing::Ended,
+        _ if request.is_head => Outgoing::Ended,
+        _ => body.unwrap_or(Outgoing::UntilFinish),
+    };
+    Some(Status::Complete((length, next)))
+}
+
+fn encode_trailers(text: &[u8], encode: Encode) -> Option<Piece<'static>> {
+    let mut room = [EMPTY_HEADER; HEADERS_MAX];
+    let Status::Complete((_, headers)) = httparse::parse_headers(text, &mut room).ok()? else {
+        return None;
+    };
+    let mut block = Vec::new();
+    match encode_headers(headers, encode, &mut block) {
+        Some(_) => None,
+        None if block.is_empty() => Some(Piece::Data(&[])),
+        None => Some(Piece::Block(block)),
+    }
+}
+
+/// Returns the body that they announce.
+fn encode_headers(headers: &[Header<'_>], encode: Encode, block: &mut Vec<u8>) -> Option<Outgoing> {
+    let mut body = None;
+    for header in headers {
+        let is = |name: &str| header.name.eq_ignore_ascii_case(name);
+        let value = header.value.trim_ascii();
+        if is("content-length") {
+            body = number(value).map(Outgoing::of_length);
+        } else if is("transfer-encoding") {
+            body = Some(Outgoing::Chunks(Chunked::with_long_trailers(), Vec::new()));
+        }
+        if !(OF_CONNECTION.into_iter().any(is) || is("host") || is("te")) {
+            encode(header.name, value, block);
+        }
+    }
+    body
+}

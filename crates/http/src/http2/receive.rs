@@ -1,0 +1,493 @@
+//! Handles received frames, and limits the work that a peer can cause.
+//!
+//! An `Err` of an `on_` function ends the connection; one of a `take_` function ends only the stream.
+
+use super::connection::{Connection, Role, STREAM_BYTES, WINDOW_FIRST};
+use super::frame::{self, Frame, Reason, WINDOW_DEFAULT, WINDOW_MAX, emit, read_u31, require};
+use super::hpack::{Decoder, Fields};
+use super::incoming::Incoming;
+use super::memory::Purpose;
+use super::{HTTP2_HEADER_BYTES_MAX, HTTP2_STREAMS_MAX, Shared, UNPROCESSED, head};
+use alloc::vec::Vec;
+use rayos_base::token_bucket::TokenBucket;
+use rayos_socket::stream::{StreamState, Streams};
+
+/// The windows of the streams bound the memory. This one never closes, so a stalled stream stalls no other.
+pub const CONNECTION_WINDOW: u32 = 1 << 30;
+/// Bytes that are read or decompressed before other connections have their turn, and what a frame counts on top.
+const TURN_BYTES: usize = 256 * 1024;
+const FRAME_COST: usize = 256;
+const CONTINUATIONS_MAX: usize = 16;
+const SETTINGS_MAX: usize = 32;
+/// Only acknowledgements and resets can pile up this far, for a peer that does not read them.
+const UNSENT_BYTES_MAX: usize = 64 * 1024;
+/// Streams that a client cancels (CVE-2023-44487) or makes us reset (CVE-2025-8671).
+const RESETS: TokenBucket = TokenBucket::new(20, 2 * HTTP2_STREAMS_MAX as u64);
+/// Frames without content (CVE-2019-9512 to 9515, CVE-2019-9518).
+const CONTROL_FRAMES: TokenBucket = TokenBucket::new(100, 1000);
+/// A peer may answer a frame of ours with two window updates and a ping.
+const CONTROL_FRAMES_EARNED: u64 = 3;
+
+/// A header block that waits for CONTINUATION.
+struct PartialBlock {
+    number: u32,
+    ends_stream: bool,
+    continuations: usize,
+    bytes: Vec<u8>,
+}
+
+pub struct Receiver {
+    /// What is still missing of it.
+    preface: &'static [u8],
+    input: Vec<u8>,
+    block: Option<PartialBlock>,
+    decoder: Decoder,
+    pub has_settings: bool,
+    /// The peer has confirmed our settings.
+    is_acknowledged: bool,
+    /// Data since the connection's last window update.
+    received: u32,
+    /// Towards `TURN_BYTES`.
+    work: usize,
+    resets: TokenBucket,
+    control_frames: TokenBucket,
+}
+
+impl Receiver {
+    pub fn new(role: Role) -> Self {
+        Self {
+            preface: if role == Role::Client {
+                &[]
+            } else {
+                frame::PREFACE
+            },
+            input: Vec::new(),
+            block: None,
+            decoder: Decoder::new(),
+            has_settings: false,
+            is_acknowledged: false,
+            received: 0,
+            work: 0,
+            resets: RESETS,
+            control_frames: CONTROL_FRAMES,
+        }
+    }
+
+    /// Its memory on the heap.
+    pub fn size(&self) -> usize {
+        let block = self.block.as_ref().map_or(0, |it| it.bytes.capacity());
+        self.input.capacity() + block + self.decoder.size()
+    }
+
+    pub fn clear(&mut self) {
+        (self.input, self.block, self.decoder) = (Vec::new(), None, Decoder::new());
+    }
+
+    pub fn on_content_sent(&mut self) {
+        self.control_frames.give_back(CONTROL_FRAMES_EARNED);
+    }
+
+    pub fn on_stream_complete(&mut self) {
+        self.resets.give_back(1);
+    }
+}
+
+impl Connection {
+    /// Reads frames for one turn. Are there more?
+    pub fn receive(&mut self, below: &mut dyn Streams, shared: &mut Shared) -> bool {
+        let Some(transport) = self.transport else {
+            return false;
+        };
+        let mut input = core::mem::take(&mut self.receiver.input);
+        self.receiver.work = 0;
+        let has_more = loop {
+            let bytes = below.readable(transport);
+            let room = frame::HEADER_BYTES + frame::PAYLOAD_BYTES_MAX - input.len();
+            let count = bytes.len().min(room);
+            input.extend_from_slice(&bytes[..count]);
+            below.consume(transport, count);
+            let used = match self.on_bytes(&input, shared) {
+                Ok(used) => used,
+                Err(reason) => {
+                    self.go_away(reason, below, shared);
+                    return false;
+                }
+            };
+            input.drain(..used);
+            if count + used == 0 || self.receiver.work >= TURN_BYTES {
+                break count + used > 0;
+            }
+        };
+        input.shrink_to_fit();
+        self.receiver.input = input;
+        if !has_more
+            && matches!(
+                below.state(transport),
+                StreamState::Ended | StreamState::Gone
+            )
+        {
+            let why = below.failure(transport).unwrap_or("connection closed");
+            self.close(why, below, shared);
+        }
+        has_more
+    }
+
+    /// Says how many it has used.
+    fn on_bytes(&mut self, bytes: &[u8], shared: &mut Shared) -> Result<usize, Reason> {
+        let mut used = bytes.len().min(self.receiver.preface.len());
+        let missing = self.receiver.preface.strip_prefix(&bytes[..used]);
+        self.receiver.preface = missing.ok_or(Reason::Protocol)?;
+        while self.receiver.work < TURN_BYTES
+            && let Some(frame) = Frame::parse(&bytes[used..])?
+        {
+            used += frame::HEADER_BYTES + frame.payload.len();
+            self.receiver.work += FRAME_COST + frame.payload.len();
+            self.heard_at = shared.now;
+            self.on_frame(&frame, shared)?;
+            require(self.out.len() <= UNSENT_BYTES_MAX, Reason::ControlFlood)?;
+        }
+        Ok(used)
+    }
+
+    fn on_frame(&mut self, frame: &Frame<'_>, shared: &mut Shared) -> Result<(), Reason> {
+        if let Some(block) = self.receiver.block.take() {
+            return self.on_continuation(block, frame, shared);
+        }
+        let is_settings = frame.kind == frame::SETTINGS && !frame.has(frame::ACK);
+        require(self.receiver.has_settings || is_settings, Reason::Protocol)?;
+        match frame.kind {
+            frame::DATA => return self.on_data(frame, shared),
+            frame::HEADERS => return self.on_headers(frame, shared),
+            frame::PRIORITY => require(read_u31(frame.payload) != frame.stream, Reason::Protocol)?,
+            frame::RST_STREAM => {
+                if let Some(key) = self.find(frame.stream)? {
+                    self.fail(key, "stream reset by peer", shared);
+                    return self.count_reset(shared);
+                }
+            }
+            frame::SETTINGS if is_settings => self.on_settings(frame.payload, shared)?,
+            frame::SETTINGS => self.receiver.is_acknowledged = true,
+            frame::PING if !frame.has(frame::ACK) => {
+                emit(&mut self.out, frame::PING, frame::ACK, 0, frame.payload);
+            }
+            frame::GOAWAY if self.role == Role::Client => self.on_go_away(frame.payload, shared),
+            frame::WINDOW_UPDATE => self.on_window_update(frame, shared)?,
+            frame::PUSH_PROMISE | frame::CONTINUATION => return Err(Reason::Protocol),
+            _ => {}
+        }
+        self.count_control_frame(shared)
+    }
+
+    fn count_control_frame(&mut self, shared: &Shared) -> Result<(), Reason> {
+        let taken = self.receiver.control_frames.take(shared.now, 1);
+        require(taken.is_ok(), Reason::ControlFlood)
+    }
+
+    /// A server can only reset what we have started.
+    fn count_reset(&mut self, shared: &Shared) -> Result<(), Reason> {
+        let taken = self.receiver.resets.take(shared.now, 1);
+        require(
+            taken.is_ok() || self.role == Role::Client,
+            Reason::ResetFlood,
+        )
+    }
+
+    /// The key of an open stream, `None` for a closed one, and an error for one that has not started.
+    fn find(&self, number: u32) -> Result<Option<u32>, Reason> {
+        require(
+            number % 2 == 1 && number <= self.last_number,
+            Reason::Protocol,
+        )?;
+        Ok(self.open.get(&number).copied())
+    }
+
+    /// As `find`; but content on a closed stream is an error unless it may have crossed our reset.
+    fn find_for_content(&self, number: u32) -> Result<Option<u32>, Reason> {
+        let key = self.find(number)?;
+        let may_be_late = number <= self.last_reset || self.is_draining;
+        require(key.is_some() || may_be_late, Reason::StreamClosed)?;
+        Ok(key)
+    }
+
+    fn on_stream_error(
+        &mut self,
+        number: u32,
+        reason: Reason,
+        shared: &mut Shared,
+    ) -> Result<(), Reason> {
+        self.reset(number, reason, shared);
+        match reason {
+            Reason::TooManyStreams | Reason::NoMemoryToStart => self.count_control_frame(shared),
+            _ => self.count_reset(shared),
+        }
+    }
+
+    fn on_data(&mut self, frame: &Frame<'_>, shared: &mut Shared) -> Result<(), Reason> {
+        let (content, key) = (frame.content()?, self.find_for_content(frame.stream)?);
+        self.receiver.received += frame.payload.len() as u32;
+        if self.receiver.received >= CONNECTION_WINDOW / 2 {
+            let increment = core::mem::take(&mut self.receiver.received).to_be_bytes();
+            emit(&mut self.out, frame::WINDOW_UPDATE, 0, 0, &increment);
+        }
+        if content.is_empty() {
+            self.count_control_frame(shared)?;
+        }
+        let taken = key.map_or(Ok(()), |key| self.take_data(key, frame, content, shared));
+        taken.or_else(|reason| self.on_stream_error(frame.stream, reason, shared))
+    }
+
+    fn take_data(
+        &mut self,
+        key: u32,
+        frame: &Frame<'_>,
+        content: &[u8],
+        shared: &mut Shared,
+    ) -> Result<(), Reason> {
+        let stream = self
+            .streams
+            .get_mut(&key)
+            .filter(|it| !it.incoming.has_ended);
+        let stream = stream.ok_or(Reason::StreamClosed)?;
+        stream.receive_window -= frame.payload.len() as i64;
+        if stream.receive_window < 0 && !frame.payload.is_empty() {
+            // Until it has our settings, the peer goes by the default window (RFC 9113, 6.9.3).
+            let is_within_default = stream.receive_window >= WINDOW_FIRST as i64 - WINDOW_DEFAULT;
+            require(
+                is_within_default && !self.receiver.is_acknowledged,
+                Reason::FlowControl,
+            )?;
+            let buffer = (stream.incoming.buffered() + content.len()).next_power_of_two();
+            let more = (STREAM_BYTES + buffer).saturating_sub(stream.charged);
+            require(
+                shared
+                    .memory
+                    .maybe_take(stream.account, more, Purpose::Continue),
+                Reason::NoMemory,
+            )?;
+            stream.charged += more;
+        }
+        stream.incoming.on_data(content)?;
+        if frame.has(frame::END_STREAM) {
+            stream.incoming.on_end(None)?;
+            let spare = stream.incoming.spare(stream.window_size);
+            stream.charged -= spare;
+            shared.memory.give_back(stream.account, spare);
+            self.close_if_complete(key);
+        } else if frame.has(frame::PADDED) {
+            // Nobody reads padding, but it has used up window.
+            self.consume(key, 0, shared);
+        }
+        self.tell(key, shared);
+        Ok(())
+    }
+
+    fn on_headers(&mut self, frame: &Frame<'_>, shared: &mut Shared) -> Result<(), Reason> {
+        let (number, ends_stream) = (frame.stream, frame.has(frame::END_STREAM));
+        if frame.has(frame::END_HEADERS) {
+            return self.on_block(number, ends_stream, frame.content()?, shared);
+        }
+        let bytes = frame.content()?.to_vec();
+        self.receiver.block = Some(PartialBlock {
+            number,
+            ends_stream,
+            continuations: 0,
+            bytes,
+        });
+        Ok(())
+    }
+
+    fn on_continuation(
+        &mut self,
+        mut block: PartialBlock,
+        frame: &Frame<'_>,
+        shared: &mut Shared,
+    ) -> Result<(), Reason> {
+        require(
+            frame.kind == frame::CONTINUATION && frame.stream == block.number,
+            Reason::Protocol,
+        )?;
+        block.continuations += 1;
+        block.bytes.extend_from_slice(frame.payload);
+        require(
+            block.continuations <= CONTINUATIONS_MAX,
+            Reason::ContinuationFlood,
+        )?;
+        require(
+            block.bytes.len() <= HTTP2_HEADER_BYTES_MAX,
+            Reason::HeaderBomb,
+        )?;
+        if frame.has(frame::END_HEADERS) {
+            return self.on_block(block.number, block.ends_stream, &block.bytes, shared);
+        }
+        self.receiver.block = Some(block);
+        Ok(())
+    }
+
+    fn on_block(
+        &mut self,
+        number: u32,
+        ends_stream: bool,
+        block: &[u8],
+        shared: &mut Shared,
+    ) -> Result<(), Reason> {
+        // Even a block that is ignored changes the table.
+        let fields = self.receiver.decoder.decode(block)?;
+        self.receiver.work += fields.size();
+        let taken = match self.role {
+            Role::Server { port } if number > self.last_number && number % 2 == 1 => {
+                self.last_number = number;
+                let key = self.take_request(&fields, ends_stream, shared);
+                key.map(|key| shared.requests.push_back((port, self.id(key))))
+            }
+            _ => {
+                // Interim responses and blocks on closed streams could go on forever.
+                self.count_control_frame(shared)?;
+                let key = self.find_for_content(number)?;
+                key.map_or(Ok(()), |key| {
+                    self.take_fields(key, &fields, ends_stream, shared)
+                })
+            }
+        };
+        taken.or_else(|reason| self.on_stream_error(number, reason, shared))
+    }
+
+    fn take_request(
+        &mut self,
+        fields: &Fields,
+        ends_stream: bool,
+        shared: &mut Shared,
+    ) -> Result<u32, Reason> {
+        require(self.open.len() < HTTP2_STREAMS_MAX, Reason::TooManyStreams)?;
+        let (head, request) = head::request(fields, ends_stream).ok_or(Reason::Malformed)?;
+        let body = if ends_stream {
+            0
+        } else {
+            head.length.unwrap_or(u64::MAX)
+        };
+        // The layer above keeps two copies of the head: as it has read it, and as it passes it on.
+        let charged = STREAM_BYTES + 3 * fields.size() + body.min(WINDOW_FIRST as u64) as usize;
+        let mut incoming = Incoming::default();
+        incoming.on_head(head);
+        if ends_stream {
+            incoming.on_end(None)?;
+        }
+        require(
+            shared
+                .memory
+                .maybe_take(self.account, charged, Purpose::Start),
+            Reason::NoMemoryToStart,
+        )?;
+        let number = self.last_number;
+        let (key, stream) = self.add_stream(self.account, charged);
+        (stream.number, stream.request, stream.incoming) = (number, request, incoming);
+        self.open.insert(number, key);
+        shared.counters.streams_accepted += 1;
+        Ok(key)
+    }
+
+    /// The head of a response, or trailers.
+    fn take_fields(
+        &mut self,
+        key: u32,
+        fields: &Fields,
+        ends_stream: bool,
+        shared: &mut Shared,
+    ) -> Result<(), Reason> {
+        let stream = self
+            .streams
+            .get_mut(&key)
+            .filter(|it| !it.incoming.has_ended);
+        let stream = stream.ok_or(Reason::StreamClosed)?;
+        require(
+            shared
+                .memory
+                .maybe_take(stream.account, fields.size(), Purpose::Continue),
+            Reason::NoMemory,
+        )?;
+        stream.charged += fields.size();
+        let mut trailers = None;
+        if stream.incoming.has_head {
+            trailers = head::trailers(fields);
+            require(trailers.is_some() && ends_stream, Reason::Malformed)?;
+        } else {
+            let head = head::response(fields, ends_stream, stream.request);
+            stream.incoming.on_head(head.ok_or(Reason::Malformed)?);
+        }
+        if ends_stream {
+            stream.incoming.on_end(trailers)?;
+            self.close_if_complete(key);
+        }
+        self.tell(key, shared);
+        Ok(())
+    }
+
+    fn on_settings(&mut self, payload: &[u8], shared: &mut Shared) -> Result<(), Reason> {
+        let (settings, _) = payload.as_chunks::<6>();
+        require(settings.len() <= SETTINGS_MAX, Reason::ControlFlood)?;
+        for &[high, low, value @ ..] in settings {
+            let value = u32::from_be_bytes(value);
+            match u16::from_be_bytes([high, low]) {
+                frame::HEADER_TABLE_SIZE => self.owes_table_size = true,
+                frame::ENABLE_PUSH => require(value <= 1, Reason::Protocol)?,
+                frame::MAX_CONCURRENT_STREAMS => {
+                    self.peer_streams_max = HTTP2_STREAMS_MAX.min(value as usize)
+                }
+                frame::INITIAL_WINDOW_SIZE => {
+                    self.peer_initial_window = i64::from(value);
+                    require(self.peer_initial_window <= WINDOW_MAX, Reason::FlowControl)?;
+                }
+                frame::MAX_FRAME_SIZE => {
+                    require((1 << 14..1 << 24).contains(&value), Reason::Protocol)?
+                }
+                _ => {}
+            }
+        }
+        let credit = self.streams.values().map(|it| it.send_credit).max();
+        require(
+            self.peer_initial_window + credit.unwrap_or(0) <= WINDOW_MAX,
+            Reason::FlowControl,
+        )?;
+        emit(&mut self.out, frame::SETTINGS, frame::ACK, 0, &[]);
+        if !core::mem::replace(&mut self.receiver.has_settings, true) {
+            self.streams.keys().for_each(|key| self.tell(*key, shared));
+        }
+        Ok(())
+    }
+
+    fn on_window_update(&mut self, frame: &Frame<'_>, shared: &mut Shared) -> Result<(), Reason> {
+        let increment = i64::from(read_u31(frame.payload));
+        let check = |window| {
+            require(increment > 0, Reason::Protocol)?;
+            require(window <= WINDOW_MAX, Reason::FlowControl)
+        };
+        if frame.stream == 0 {
+            self.send_window += increment;
+            return check(self.send_window);
+        }
+        let key = self.find(frame.stream)?;
+        let Some(stream) = key.and_then(|key| self.streams.get_mut(&key)) else {
+            return Ok(());
+        };
+        stream.send_credit += increment;
+        check(self.peer_initial_window + stream.send_credit)
+            .or_else(|reason| self.on_stream_error(frame.stream, reason, shared))
+    }
+
+    fn on_go_away(&mut self, payload: &[u8], shared: &mut Shared) {
+        let last = read_u31(payload);
+        self.is_draining = true;
+        // A server that has taken nothing would not take it on the next connection either.
+        let why = if last == 0 {
+            "it refuses requests"
+        } else {
+            UNPROCESSED
+        };
+        let late = self
+            .streams
+            .iter()
+            .filter(|(_, it)| !(1..=last).contains(&it.number));
+        for key in late.map(|(key, _)| *key).collect::<Vec<_>>() {
+            self.fail(key, why, shared);
+        }
+    }
+}

@@ -1,0 +1,166 @@
+//! Decides which stream may send how much: flow control and fair turns.
+
+use super::Shared;
+use super::connection::{Connection, Stream};
+use super::frame::{self, Reason, emit};
+use super::hpack::{NO_TABLE, encode};
+use super::outgoing::{Outgoing, Piece};
+use alloc::vec::Vec;
+use rayos_socket::stream::{StreamState, Streams};
+
+/// Frames are collected up to this size, or until the end of the step.
+const FLUSH_BYTES: usize = 4096;
+/// Data that is taken even if the transport is full: only a write that it refuses makes it report room.
+const OVERFLOW_BYTES: usize = 1024;
+/// Streams take turns: they share this much in each round.
+const ROUND_BYTES: usize = 256 * 1024;
+
+impl Connection {
+    pub fn quota(&self) -> usize {
+        (ROUND_BYTES / self.streams.len().max(1)).max(FLUSH_BYTES)
+    }
+
+    /// What the peer allows a stream to send next.
+    fn allowance(&self, stream: &Stream) -> usize {
+        let has_no_place = !self.receiver.has_settings || self.open.len() >= self.peer_streams_max;
+        if stream.failure.is_some() || stream.number == 0 && has_no_place {
+            return 0;
+        }
+        let window = self
+            .send_window
+            .min(self.peer_initial_window + stream.send_credit);
+        match stream.outgoing.is_in_data() {
+            true => (window.max(0) as usize).min(frame::PAYLOAD_BYTES_MAX),
+            false => frame::PAYLOAD_BYTES_MAX,
+        }
+    }
+
+    pub fn write_space(&self, stream: &Stream, below: &dyn Streams) -> usize {
+        let room = match self.transport {
+            Some(transport) if stream.outgoing.is_in_data() => {
+                let room = below.write_space(transport) + OVERFLOW_BYTES;
+                room.saturating_sub(self.out.len()).min(stream.quota)
+            }
+            _ => usize::MAX,
+        };
+        match self.out.len() < FLUSH_BYTES {
+            true => room.min(self.allowance(stream)),
+            false => 0,
+        }
+    }
+
+    pub fn write(
+        &mut self,
+        key: u32,
+        bytes: &[u8],
+        below: &mut dyn Streams,
+        shared: &mut Shared,
+    ) -> usize {
+        let mut rest = bytes;
+        while !rest.is_empty()
+            && let Some(stream) = self.streams.get(&key)
+        {
+            let most = self.write_space(stream, below).min(rest.len());
+            let Some(stream) = self.streams.get_mut(&key) else {
+                break;
+            };
+            if most == 0 {
+                (stream.is_blocked, self.has_blocked) = (true, true);
+                break;
+            }
+            let Some((count, piece)) =
+                stream
+                    .outgoing
+                    .next(&rest[..most], &mut stream.request, encode)
+            else {
+                Reason::Malformed.count(&mut shared.counters);
+                self.abort(key, shared);
+                break;
+            };
+            rest = &rest[count..];
+            self.send(key, piece);
+            if self.out.len() >= FLUSH_BYTES {
+                self.flush(below);
+            }
+        }
+        bytes.len() - rest.len()
+    }
+
+    fn send(&mut self, key: u32, piece: Piece<'_>) {
+        let Some(stream) = self.streams.get_mut(&key) else {
+            return;
+        };
+        let flags = if stream.outgoing.has_ended() {
+            frame::END_STREAM
+        } else {
+            0
+        };
+        match piece {
+            Piece::Nothing => return,
+            Piece::Block(mut block) => {
+                if stream.number == 0 {
+                    self.last_number = (self.last_number + 1) | 1;
+                    stream.number = self.last_number;
+                    self.open.insert(stream.number, key);
+                }
+                if core::mem::take(&mut self.owes_table_size) {
+                    block.insert(0, NO_TABLE);
+                }
+                let flags = flags | frame::END_HEADERS;
+                emit(&mut self.out, frame::HEADERS, flags, stream.number, &block);
+            }
+            Piece::Data(data) => {
+                self.send_window -= data.len() as i64;
+                stream.send_credit -= data.len() as i64;
+                stream.quota -= data.len();
+                emit(&mut self.out, frame::DATA, flags, stream.number, data);
+            }
+        }
+        self.receiver.on_content_sent();
+        self.close_if_complete(key);
+    }
+
+    pub fn finish(&mut self, key: u32) {
+        if let Some(stream) = self.streams.get_mut(&key)
+            && matches!(stream.outgoing, Outgoing::UntilFinish)
+        {
+            stream.outgoing = Outgoing::Ended;
+            self.send(key, Piece::Data(&[]));
+        }
+    }
+
+    pub fn flush(&mut self, below: &mut dyn Streams) {
+        let Some(transport) = self.transport else {
+            return;
+        };
+        if !self.receiver.has_settings && below.state(transport) == StreamState::Connecting {
+            return;
+        }
+        while !self.out.is_empty()
+            && let count @ 1.. = below.write(transport, &self.out)
+        {
+            self.out.drain(..count);
+        }
+    }
+
+    pub fn wake_writers(&mut self, shared: &mut Shared) {
+        let blocked = self.streams.iter().filter(|(_, it)| it.is_blocked);
+        self.has_blocked = blocked.clone().next().is_some();
+        let able = blocked.filter(|(_, it)| self.allowance(it) > 0);
+        let is_owed = |it: &Stream| it.quota > 0 && it.outgoing.is_in_data();
+        let is_round_over = !able.clone().any(|(_, it)| is_owed(it));
+        let (able, quota): (Vec<u32>, _) = (able.map(|(key, _)| *key).collect(), self.quota());
+        for key in able {
+            let Some(stream) = self.streams.get_mut(&key) else {
+                continue;
+            };
+            if is_round_over {
+                stream.quota = quota;
+            }
+            if stream.quota > 0 || !stream.outgoing.is_in_data() {
+                stream.is_blocked = false;
+                self.tell(key, shared);
+            }
+        }
+    }
+}

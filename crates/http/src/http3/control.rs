@@ -1,0 +1,124 @@
+//! The control stream, and those of QPACK (RFC 9114, 6.2).
+
+use super::HTTP3_HEADER_BYTES_MAX;
+use super::frame::{self, Part, Reader};
+use crate::quic::wire::{number, put};
+use crate::quic::{Connection, Fault, ONE_WAY, Shared};
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+
+const CONTROL: u64 = 0;
+const PUSH: u64 = 1;
+const ENCODER: u64 = 2;
+const DECODER: u64 = 3;
+const UNKNOWN: u64 = 4;
+
+const MAX_FIELD_SECTION_SIZE: u64 = 6;
+/// A longer frame on the control stream would take more memory than a connection has reserved.
+const SETTINGS_BYTES_MAX: usize = 1024;
+/// The only instruction that an encoder without a table can give.
+const NO_TABLE: u8 = 0x20;
+
+#[derive(Default)]
+pub struct Control {
+    /// Ours.
+    own: Option<u64>,
+    /// The peer's, each with its type once that has come.
+    streams: BTreeMap<u64, (Option<u64>, Reader)>,
+    has_settings: bool,
+    /// Of the frame that is being read.
+    frame_bytes: usize,
+}
+
+impl Control {
+    /// Sends our settings, once.
+    pub fn start(&mut self, connection: &mut Connection, shared: &mut Shared) {
+        if self.own.is_none()
+            && let Some(id) = connection.streams.open(ONE_WAY, shared)
+        {
+            let (mut settings, mut out) = (Vec::new(), Vec::new());
+            put(
+                &mut settings,
+                &[MAX_FIELD_SECTION_SIZE, HTTP3_HEADER_BYTES_MAX as u64],
+            );
+            put(&mut out, &[CONTROL, frame::SETTINGS, settings.len() as u64]);
+            connection.streams.write(id, &[out, settings].concat());
+            self.own = Some(id);
+        }
+    }
+
+    pub fn serve(
+        &mut self,
+        id: u64,
+        connection: &mut Connection,
+        shared: &mut Shared,
+    ) -> Result<(), Fault> {
+        while let Some(stream) = connection.streams.get(id) {
+            if self.own == Some(id) {
+                return frame::CLOSED_STREAM.unless(!stream.is_cancelled());
+            }
+            let (bytes, is_over) = (stream.readable(), stream.is_reset || stream.is_read_out());
+            match (self.streams.entry(id).or_default().0, is_over) {
+                (Some(CONTROL | ENCODER | DECODER), true) => return Err(frame::CLOSED_STREAM),
+                (Some(UNKNOWN..), _) | (None, true) => {
+                    self.streams.remove(&id);
+                    connection.streams.release(id, frame::BAD_STREAM.0, shared);
+                }
+                _ if bytes.is_empty() => break,
+                _ => {
+                    let used = self.read(id, bytes, connection.is_client)?;
+                    connection.streams.consume(id, used, shared);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn read(&mut self, id: u64, bytes: &[u8], is_client: bool) -> Result<usize, Fault> {
+        let (kind, reader) = self.streams.entry(id).or_default();
+        match *kind {
+            None => {
+                *kind = reader.next_number(bytes[0]);
+                let kind = kind.filter(|it| *it <= DECODER);
+                let count = self.streams.values().filter(|(it, _)| *it == kind).count();
+                frame::BAD_STREAM.unless(kind.is_none_or(|it| it != PUSH && count == 1))?;
+                Ok(1)
+            }
+            Some(CONTROL) => {
+                let (used, part) = reader.next(bytes)?;
+                self.frame_bytes += used;
+                frame::TOO_LARGE.unless(self.frame_bytes <= SETTINGS_BYTES_MAX)?;
+                self.on_part(part, is_client).map(|()| used)
+            }
+            Some(ENCODER) if bytes.iter().any(|it| *it != NO_TABLE) => Err(frame::BAD_ENCODER),
+            Some(_) => Ok(bytes.len()),
+        }
+    }
+
+    fn on_part(&mut self, part: Part<'_>, is_client: bool) -> Result<(), Fault> {
+        let (kind, payload) = match part {
+            Part::Nothing => return Ok(()),
+            Part::Data(_) => (frame::DATA, Vec::new()),
+            Part::Whole(kind, payload) => (kind, payload),
+        };
+        self.frame_bytes = 0;
+        let rest = &mut &payload[..];
+        match (kind, core::mem::replace(&mut self.has_settings, true)) {
+            // We send no more than every peer takes, so only their form matters.
+            (frame::SETTINGS, false) => {
+                while !rest.is_empty() {
+                    let (name, _) = number(rest).zip(number(rest)).ok_or(frame::BAD_FRAME)?;
+                    frame::BAD_SETTINGS.unless(!matches!(name, 0 | 2..=5))?;
+                }
+                Ok(())
+            }
+            (_, false) => Err(frame::NO_SETTINGS),
+            (frame::MAX_PUSH_ID, _) if is_client => Err(frame::UNEXPECTED),
+            // We push nothing, and a server resets a request that it will not answer.
+            (frame::GOAWAY | frame::MAX_PUSH_ID | frame::CANCEL_PUSH, _) => {
+                frame::BAD_FRAME.unless(number(rest).is_some() && rest.is_empty())
+            }
+            _ => frame::UNEXPECTED.unless(!frame::is_known(kind)),
+        }
+    }
+}

@@ -1,0 +1,236 @@
+//! One request and its response: frames on one side, HTTP/1.1 on the other.
+
+use super::frame::{self, Part, Reader};
+use super::{HTTP3_HEADER_BYTES_MAX, qpack};
+use crate::http2::head::{self, RequestTraits};
+use crate::http2::incoming::Incoming;
+use crate::http2::outgoing::{Outgoing, Piece};
+use crate::quic::wire::put;
+use crate::quic::{Connection, Fault, READER_BYTES, Shared};
+use alloc::vec::Vec;
+use rayos_socket::stream::Audience;
+use rayos_socket::stream::StreamState;
+
+/// Of a body that is taken from the transport before it is read.
+const BODY_BYTES: usize = 8 * 1024;
+/// Room that is not promised to writers, for the headers of frames.
+const SLACK_BYTES: usize = 256;
+
+const _: () = assert!(HTTP3_HEADER_BYTES_MAX + 2 * BODY_BYTES <= READER_BYTES);
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Owner {
+    /// The head has not arrived yet.
+    Nobody,
+    Backlog,
+    User(Audience),
+}
+
+pub struct Request {
+    id: u64,
+    pub owner: Owner,
+    pub incoming: Incoming,
+    pub failure: Option<&'static str>,
+    reader: Reader,
+    trailers: Option<Vec<u8>>,
+    outgoing: Outgoing,
+    traits: RequestTraits,
+}
+
+impl Request {
+    pub fn new(id: u64, owner: Owner) -> Self {
+        Self {
+            id,
+            owner,
+            incoming: Incoming::default(),
+            failure: None,
+            reader: Reader::default(),
+            trailers: None,
+            outgoing: match owner {
+                Owner::User(_) => Outgoing::Request(Vec::new()),
+                _ => Outgoing::Response(Vec::new()),
+            },
+            traits: RequestTraits {
+                is_https: true,
+                ..RequestTraits::default()
+            },
+        }
+    }
+
+    pub fn state(&self, connection: &Connection) -> StreamState {
+        // To a server of HTTP/1.1, the end of a connection would mean that the client has left.
+        let is_over =
+            self.incoming.has_ended && (connection.is_client || self.outgoing.has_ended());
+        if self.failure.is_some() {
+            StreamState::Gone
+        } else if connection.streams.get(self.id).is_none() {
+            StreamState::Connecting
+        } else if is_over && self.incoming.readable().is_empty() {
+            StreamState::Ended
+        } else {
+            StreamState::Open
+        }
+    }
+
+    /// Takes what has arrived. An error ends the whole connection, unless it is `MALFORMED`.
+    pub fn receive(
+        &mut self,
+        connection: &mut Connection,
+        shared: &mut Shared,
+    ) -> Result<(), Fault> {
+        let is_client = connection.is_client;
+        while let Some(stream) = connection.streams.get(self.id) {
+            if stream.is_refused {
+                self.fail(
+                    Fault(frame::REJECTED.0, "out of memory for QUIC"),
+                    connection,
+                    shared,
+                );
+            } else if stream.is_reset || stream.is_cancelled() && !is_client {
+                self.fail(frame::CANCELLED, connection, shared);
+            } else if self.incoming.has_ended {
+                break;
+            } else if stream.is_read_out() {
+                frame::BAD_FRAME.unless(self.reader.is_between_frames())?;
+                self.incoming
+                    .on_end(self.trailers.take())
+                    .map_err(|_| frame::MALFORMED)?;
+                connection
+                    .streams
+                    .end_reading(self.id, self.incoming.capacity(), shared);
+            } else if self.is_full() && is_client {
+                return Ok(());
+            } else if let (false, bytes @ [_, ..]) = (self.is_full(), stream.readable()) {
+                let (used, part) = self.reader.next(&bytes[..bytes.len().min(BODY_BYTES)])?;
+                // A request without a body is known as such if its stream ends with its head.
+                self.on_part(part, stream.ends_after(used), is_client)?;
+                connection.streams.consume(self.id, used, shared);
+            } else {
+                break;
+            }
+        }
+        // A response that has arrived completely stays valid.
+        if !(is_client && self.incoming.has_ended) {
+            self.failure = self.failure.or(connection.failure());
+        }
+        Ok(())
+    }
+
+    fn is_full(&self) -> bool {
+        let incoming = &self.incoming;
+        incoming.buffered() >= BODY_BYTES || !incoming.has_head && !incoming.readable().is_empty()
+    }
+
+    fn on_part(&mut self, part: Part<'_>, is_last: bool, is_client: bool) -> Result<(), Fault> {
+        let block = match part {
+            Part::Nothing => return Ok(()),
+            Part::Data(bytes) => {
+                frame::UNEXPECTED.unless(self.incoming.has_head && self.trailers.is_none())?;
+                return self.incoming.on_data(bytes).map_err(|_| frame::MALFORMED);
+            }
+            Part::Whole(frame::HEADERS, block) if self.trailers.is_none() => block,
+            Part::Whole(kind, _) => return frame::UNEXPECTED.unless(!frame::is_known(kind)),
+        };
+        let fields = qpack::decode(&block, HTTP3_HEADER_BYTES_MAX).ok_or(frame::COMPRESSION)?;
+        if self.incoming.has_head {
+            self.trailers = Some(head::trailers(&fields).ok_or(frame::MALFORMED)?);
+        } else if is_client {
+            let head = head::response(&fields, is_last, self.traits);
+            self.incoming.on_head(head.ok_or(frame::MALFORMED)?);
+        } else {
+            // The end of the stream may come in a later packet, but these methods have no body unless they say so.
+            let has = |name: &[u8], values: &[&[u8]]| {
+                let mut all = fields.iter();
+                all.any(|(it, value)| it == name && values.contains(&value))
+            };
+            let is_bodiless = is_last || has(b":method", &[b"GET", b"HEAD"]);
+            let (mut head, traits) = head::request(&fields, is_bodiless).ok_or(frame::MALFORMED)?;
+            head.length = head.length.or(is_bodiless.then_some(0));
+            self.traits = traits;
+            self.incoming.on_head(head);
+        }
+        Ok(())
+    }
+
+    /// Nothing more goes over the wire, except a response that is complete.
+    pub fn fail(
+        &mut self,
+        Fault(code, reason): Fault,
+        connection: &mut Connection,
+        shared: &mut Shared,
+    ) {
+        self.failure.get_or_insert(reason);
+        connection.streams.release(self.id, code, shared);
+    }
+
+    pub fn abort(&mut self, connection: &mut Connection, shared: &mut Shared) {
+        let fault = match (connection.is_client, self.outgoing.has_ended()) {
+            (true, _) => frame::CANCELLED,
+            (false, true) => frame::DONE,
+            (false, false) => frame::BROKEN,
+        };
+        self.fail(fault, connection, shared);
+    }
+
+    pub fn write_space(&self, connection: &Connection) -> usize {
+        self.room(connection).saturating_sub(SLACK_BYTES)
+    }
+
+    fn room(&self, connection: &Connection) -> usize {
+        let stream = connection
+            .streams
+            .get(self.id)
+            .filter(|_| self.failure.is_none());
+        stream.map_or(0, |it| it.room())
+    }
+
+    pub fn write(
+        &mut self,
+        bytes: &[u8],
+        connection: &mut Connection,
+        shared: &mut Shared,
+    ) -> usize {
+        let (mut rest, mut header) = (bytes, Vec::new());
+        // A frame's header has at most nine bytes.
+        while let most @ 1.. = self.room(connection).saturating_sub(9).min(rest.len()) {
+            let Some((count, piece)) =
+                self.outgoing
+                    .next(&rest[..most], &mut self.traits, qpack::encode)
+            else {
+                self.abort(connection, shared);
+                break;
+            };
+            rest = &rest[count..];
+            header.clear();
+            let payload = match &piece {
+                Piece::Nothing | Piece::Data([]) => &[][..],
+                Piece::Data(data) => {
+                    put(&mut header, &[frame::DATA, data.len() as u64]);
+                    data
+                }
+                Piece::Block(block) => {
+                    put(
+                        &mut header,
+                        &[frame::HEADERS, (qpack::PREFIX.len() + block.len()) as u64],
+                    );
+                    header.extend(qpack::PREFIX);
+                    block
+                }
+            };
+            connection.streams.write(self.id, &header);
+            connection.streams.write(self.id, payload);
+            if self.outgoing.has_ended() {
+                connection.streams.finish(self.id);
+                return bytes.len();
+            }
+        }
+        bytes.len() - rest.len()
+    }
+
+    pub fn finish(&mut self, connection: &mut Connection) {
+        if matches!(self.outgoing, Outgoing::UntilFinish) {
+            self.outgoing = Outgoing::Ended;
+            connection.streams.finish(self.id);
+        }
+    }
+}

@@ -1,0 +1,269 @@
+//! Forged addresses, forbidden frames, and noise.
+
+use super::*;
+use crate::quic::QUIC_UNVALIDATED_MAX;
+use crate::quic::wire::put;
+use rayos_base::seeds::short_or_long;
+
+/// The first datagrams of new clients.
+fn hellos(count: usize) -> Vec<Vec<u8>> {
+    let mut world = World::new(1);
+    world.sides[CLIENT] = Http3::new(Quic::new([9; 32], 1 << 30));
+    (0..count).for_each(|_| _ = world.connect("node0.example"));
+    let (quic, mut all) = (&mut world.sides[CLIENT].quic, Vec::new());
+    while let Some((serial, job)) = quic.next_job() {
+        quic.on_computed(serial, Ok(job.run(&world.config)));
+    }
+    quic.transmit(&mut |_, bytes| all.push(bytes.to_vec()));
+    all
+}
+
+fn stream_frame(id: u64, bytes: &[u8], is_last: bool) -> Vec<u8> {
+    let mut frame = Vec::new();
+    put(
+        &mut frame,
+        &[0x0a | u64::from(is_last), id, bytes.len() as u64],
+    );
+    [&frame, bytes].concat()
+}
+
+fn headers(fields: &[(&str, &str)]) -> Vec<u8> {
+    let (mut block, mut frame) = (qpack::PREFIX.to_vec(), Vec::new());
+    let usual = [
+        (":method", "GET"),
+        (":scheme", "https"),
+        (":path", "/"),
+        (":authority", "node"),
+    ];
+    for (name, value) in usual.iter().chain(fields) {
+        qpack::encode(name, value.as_bytes(), &mut block);
+    }
+    put(&mut frame, &[frame::HEADERS, block.len() as u64]);
+    [frame, block].concat()
+}
+
+impl World {
+    /// The server gets these frames from the client.
+    fn inject(&mut self, payload: &[u8]) -> Option<&'static str> {
+        let mut packet = self.sides[CLIENT].quic.forge(payload).unwrap();
+        self.deliver(SERVER, self.client_at, &mut packet);
+        self.sides[SERVER].step();
+        self.sides[SERVER].quic.connections().next()?.failure()
+    }
+}
+
+#[test]
+fn forged_addresses_get_little_and_do_not_keep_others_out() {
+    let (mut world, hellos) = (World::new(0), hellos(40));
+    for (index, mut hello) in hellos.into_iter().enumerate() {
+        world.deliver(SERVER, at(100 + index as u8, 9), &mut hello);
+    }
+    assert_eq!(
+        world.sides[SERVER].quic.connections().count(),
+        QUIC_UNVALIDATED_MAX
+    );
+    let before = world.counters(SERVER).retries;
+    let id = world.open();
+    assert_eq!(world.counters(SERVER).retries, before + 1);
+    world.streams(CLIENT).release(id);
+    world.expect_empty();
+
+    let mut world = World::new(0);
+    world.deliver(SERVER, at(100, 9), &mut self::hellos(1)[0]);
+    world.expect_empty();
+    assert!((3000..=3 * 1200).contains(&world.sent_bytes[SERVER]));
+}
+
+#[test]
+fn a_token_is_good_only_for_its_address() {
+    let mut world = World::new(0);
+    for (index, mut hello) in hellos(QUIC_UNVALIDATED_MAX).into_iter().enumerate() {
+        world.deliver(SERVER, at(100 + index as u8, 9), &mut hello);
+    }
+    world.connect("node0.example");
+    world.until(|world| world.counters(CLIENT).datagrams_received == 1);
+    world.client_at = at(7, 50_000);
+    world.until(|world| world.counters(SERVER).retries == 2);
+    assert_eq!(
+        world.sides[SERVER].quic.connections().count(),
+        QUIC_UNVALIDATED_MAX
+    );
+}
+
+#[test]
+fn another_version_is_told_ours_and_noise_leaves_nothing_behind() {
+    let (mut world, hello) = (World::new(0), hellos(1).remove(0));
+    let mut other = hello.clone();
+    other[1..5].copy_from_slice(b"\x1a\x2a\x3a\x4a");
+    world.deliver(SERVER, world.client_at, &mut other[..1199]);
+    world.deliver(SERVER, world.client_at, &mut other);
+    let mut replies = Vec::new();
+    world.sides[SERVER]
+        .quic
+        .transmit(&mut |_, bytes| replies.push(bytes.to_vec()));
+    assert_eq!(
+        replies,
+        [[
+            b"\xc0\0\0\0\0",
+            &hello[14..23],
+            &hello[5..14],
+            b"\0\0\0\x01"
+        ]
+        .concat()]
+    );
+    for _ in 0..3000 {
+        let mut noise = hello.clone();
+        noise[world.prng.below(40) as usize] ^= 1 + world.prng.below(255) as u8;
+        noise.truncate(1 + world.prng.below(2400) as usize);
+        world.deliver(SERVER, world.client_at, &mut noise);
+        world.sides[SERVER]
+            .quic
+            .transmit(&mut |_, reply| assert!(reply.len() < noise.len()));
+        assert_eq!(world.sides[SERVER].quic.connections().count(), 0);
+    }
+}
+
+#[test]
+fn each_violation_ends_the_connection_with_its_reason() {
+    let twice = [
+        stream_frame(0, b"\x21", true),
+        stream_frame(0, b"\x21\0", false),
+    ]
+    .concat();
+    let ids: Vec<u8> = (1..3)
+        .flat_map(|it| [&[0x18, it, 0, 1, it][..], &[0; 16]].concat())
+        .collect();
+    let cases: [(&[u8], &str); 15] = [
+        (b"\x3f", "malformed QUIC frame"),
+        (b"\x02\x01\0\0\x05", "malformed QUIC frame"),
+        (b"\x02\x3f\0\0\0", "QUIC protocol error"),
+        (b"\x1e", "QUIC protocol error"),
+        (b"\x0c\0\x80\0\x40\0x", "QUIC flow control error"),
+        (&stream_frame(16, b"", false), "too many QUIC streams"),
+        (
+            &stream_frame(3, b"", false),
+            "QUIC frame for the wrong stream",
+        ),
+        (&twice, "a QUIC stream changed its size"),
+        (&ids, "too many QUIC connection ids"),
+        (
+            &stream_frame(0, b"\0\x01x", false),
+            "unexpected HTTP/3 frame",
+        ),
+        (
+            &stream_frame(0, b"\x01\x05", true),
+            "malformed HTTP/3 frame",
+        ),
+        (
+            &stream_frame(0, b"\x01\x80\x01\0\0", false),
+            "headers too large",
+        ),
+        (
+            &stream_frame(0, b"\x01\x03\0\0\x80", false),
+            "invalid or oversized QPACK block",
+        ),
+        (&stream_frame(6, b"\0", false), "unexpected HTTP/3 stream"),
+        (b"\x04\x02\0\x20", "an HTTP/3 control stream was closed"),
+    ];
+    for (payload, reason) in cases {
+        let mut world = World::new(0);
+        let id = world.open();
+        assert_eq!(world.inject(payload), Some(reason));
+        world.until(|world| world.streams(CLIENT).state(id) == StreamState::Gone);
+        world.streams(CLIENT).release(id);
+        world.expect_empty();
+    }
+}
+
+#[test]
+fn a_bad_request_or_a_lack_of_memory_costs_only_that_request() {
+    let mut world = World::new(0);
+    world.open();
+    assert_eq!(
+        world.inject(&stream_frame(0, &headers(&[("x", "a\r\nb: c")]), true)),
+        None
+    );
+    assert_eq!(world.sides[SERVER].counters.malformed_messages, 1);
+    world.sides[SERVER].quic.shared.memory.set_spare(0);
+    assert_eq!(world.inject(&stream_frame(4, &headers(&[]), true)), None);
+    assert_eq!(world.counters(SERVER).out_of_memory, 1);
+    world.sides[SERVER].quic.shared.memory.set_spare(usize::MAX);
+    let request = headers(&[("x-new", "1")]);
+    assert_eq!(world.inject(&stream_frame(8, &request, false)), None);
+    let (id, mut text) = (world.streams(SERVER).accept(SERVICE).unwrap(), Vec::new());
+    assert_eq!(
+        (id.generation(), world.streams(SERVER).accept(SERVICE)),
+        (2, None)
+    );
+    world.read(SERVER, id, &mut text);
+    assert_eq!(world.inject(&[0x0d, 8, request.len() as u8]), None);
+    world.read(SERVER, id, &mut text);
+    assert_eq!(
+        String::from_utf8_lossy(&text),
+        "GET / HTTP/1.1\r\nhost: node\r\nx-new: 1\r\n\r\n"
+    );
+}
+
+#[test]
+fn random_frames_break_nothing_and_leak_nothing() {
+    let mut world = World::new(0);
+    for _ in 0..short_or_long(150, 4_500) {
+        let id = world.open();
+        let mut accepted = Vec::new();
+        while world.sides[SERVER]
+            .quic
+            .connections()
+            .all(|it| it.failure().is_none())
+        {
+            let (prng, mut frame) = (&mut world.prng, Vec::new());
+            let stream = [0, 4, 8, 12, 6, 10][prng.below(6) as usize];
+            match prng.below(6) {
+                0 => put(
+                    &mut frame,
+                    &[
+                        prng.below(0x1f),
+                        prng.below(16),
+                        prng.below(3),
+                        prng.below(3),
+                        0,
+                        0,
+                    ],
+                ),
+                1 => put(
+                    &mut frame,
+                    &[
+                        [4, 5, 0x11][prng.below(3) as usize],
+                        stream & 12,
+                        prng.below(1 << 62),
+                        0,
+                    ],
+                ),
+                2 => put(
+                    &mut frame,
+                    &[0x0c, stream, prng.below(40), 0, 1, prng.below(64)],
+                ),
+                _ => frame = stream_frame(stream, &headers(&[("cookie", "a")]), prng.one_in(4)),
+            }
+            if prng.one_in(3) {
+                let place = prng.below(frame.len() as u64) as usize;
+                frame[place] = prng.below(256) as u8;
+            }
+            world.inject(&frame);
+            world.sides[SERVER].quic.transmit(&mut |_, _| {});
+            accepted.extend(world.streams(SERVER).accept(SERVICE));
+            if let Some(id) = accepted.pop_if(|_| world.prng.one_in(3)) {
+                world.read(SERVER, id, &mut Vec::new());
+                world
+                    .streams(SERVER)
+                    .write(id, b"HTTP/1.1 200 OK\r\n\r\nbody");
+                world.streams(SERVER).release(id);
+            }
+        }
+        accepted
+            .into_iter()
+            .for_each(|id| world.streams(SERVER).release(id));
+        world.streams(CLIENT).release(id);
+        assert_eq!(world.streams(SERVER).accept(SERVICE), None);
+        world.expect_empty();
+    }
+}

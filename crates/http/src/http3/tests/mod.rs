@@ -1,0 +1,205 @@
+//! A client and a server on a link that loses and damages datagrams.
+
+mod attacks;
+mod transfers;
+
+use super::*;
+use crate::quic::Path;
+use core::net::{IpAddr, Ipv4Addr};
+use rayos_base::prng::Prng;
+use rayos_base::time::{Duration, Instant};
+use rayos_socket::packet::Endpoint;
+use rayos_socket::stream::memory::MemoryStreams;
+use rayos_socket::stream::{Alpn, Protection};
+use rayos_socket::stream::{StreamState, Streams};
+use rayos_tls::{Authority, Config, Provider, Roots};
+use std::vec::Vec;
+
+const CLIENT: usize = 0;
+const SERVER: usize = 1;
+const SERVICE: u16 = 80;
+const GET: &[u8] = b"GET / HTTP/1.1\r\nhost: node\r\n\r\n";
+
+const fn at(host: u8, port: u16) -> Endpoint {
+    Endpoint {
+        address: IpAddr::V4(Ipv4Addr::new(10, 0, 0, host)),
+        port,
+    }
+}
+
+struct World {
+    now: Instant,
+    sides: [Http3; 2],
+    config: Config,
+    prng: Prng,
+    /// Where the server sees the client.
+    client_at: Endpoint,
+    /// One datagram in so many is lost, and as many are repeated, delayed and damaged.
+    faults_one_in: u64,
+    is_cut: bool,
+    /// By their arrival; with the side that gets them.
+    link: BTreeMap<(Instant, u64), (usize, Endpoint, Vec<u8>)>,
+    sent_bytes: [usize; 2],
+    count: u64,
+}
+
+impl World {
+    fn new(seed: u64) -> Self {
+        let provider = Provider::new([seed as u8; 32]);
+        provider.set_time(1_800_000_000);
+        // So many names make the certificate longer than a server may send to an unknown address.
+        let names: Vec<_> = (0..300).map(|it| format!("node{it}.example")).collect();
+        let own = (&Authority::new(b"ours").unwrap(), &names[..]);
+        let mut sides = [1, 2].map(|secret| Http3::new(Quic::new([secret; 32], 1 << 30)));
+        sides[SERVER].listen(443, SERVICE, 4);
+        Self {
+            now: Instant::ZERO,
+            sides,
+            config: Config::new(&provider, own, (Vec::new(), None), Roots::public()).unwrap(),
+            prng: Prng::new(seed),
+            client_at: at(1, 50_000),
+            faults_one_in: u64::MAX,
+            is_cut: false,
+            link: BTreeMap::new(),
+            sent_bytes: [0; 2],
+            count: 0,
+        }
+    }
+
+    fn streams(&mut self, side: usize) -> impl Streams {
+        Http3Streams::new(&mut self.sides[side], MemoryStreams::default(), 1)
+    }
+
+    fn counters(&self, side: usize) -> &crate::quic::Counters {
+        &self.sides[side].quic.shared.counters
+    }
+
+    fn connect(&mut self, name: &str) -> StreamId {
+        let protection = Protection::Tls(name.into());
+        self.streams(CLIENT)
+            .connect_with(at(2, 443), &protection, Alpn::Http3)
+            .unwrap()
+    }
+
+    /// A request whose connection is established on both sides.
+    fn open(&mut self) -> StreamId {
+        let id = self.connect("node0.example");
+        self.until(|world| {
+            world.streams(CLIENT).state(id) == StreamState::Open && world.link.is_empty()
+        });
+        id
+    }
+
+    /// Sends a request, and returns it as the server has it.
+    fn ask(&mut self, id: StreamId, request: &[u8]) -> StreamId {
+        assert_eq!(self.streams(CLIENT).write(id, request), request.len());
+        let mut accepted = None;
+        self.until(|world| {
+            accepted = world.streams(SERVER).accept(SERVICE);
+            accepted.is_some()
+        });
+        accepted.unwrap()
+    }
+
+    fn read(&mut self, side: usize, id: StreamId, into: &mut Vec<u8>) {
+        let mut streams = self.streams(side);
+        while let count @ 1.. = streams.readable(id).len() {
+            into.extend_from_slice(streams.readable(id));
+            streams.consume(id, count);
+        }
+    }
+
+    fn deliver(&mut self, side: usize, client: Endpoint, datagram: &mut [u8]) {
+        let (local, remote) = if side == SERVER {
+            (at(2, 443), client)
+        } else {
+            (client, at(2, 443))
+        };
+        self.sides[side]
+            .quic
+            .receive(Path { local, remote }, datagram);
+    }
+
+    fn carry(&mut self, to: usize, client: Endpoint, mut datagram: Vec<u8>) {
+        assert!(datagram.len() <= 1200);
+        self.sent_bytes[1 - to] += datagram.len();
+        let [is_lost, is_repeated, is_late, is_damaged] =
+            [(); 4].map(|()| self.prng.one_in(self.faults_one_in));
+        if is_damaged {
+            let place = self.prng.below(datagram.len() as u64) as usize;
+            datagram[place] ^= 1 << self.prng.below(8);
+        }
+        let is_gone = is_lost || self.is_cut || client != self.client_at;
+        for _ in 0..usize::from(!is_gone) + usize::from(is_repeated && !is_gone) {
+            let delay = Duration::from_millis(10 + u64::from(is_late) * self.prng.below(30));
+            self.count += 1;
+            self.link.insert(
+                (self.now + delay, self.count),
+                (to, client, datagram.clone()),
+            );
+        }
+    }
+
+    /// Sends, waits for the next event, and receives. Says whether there was one.
+    fn tick(&mut self) -> bool {
+        for side in [CLIENT, SERVER] {
+            let (quic, mut sent) = (&mut self.sides[side].quic, Vec::new());
+            while let Some((serial, job)) = quic.next_job() {
+                quic.on_computed(serial, Ok(job.run(&self.config)));
+            }
+            quic.transmit(&mut |path, bytes| sent.push((path.remote, bytes.to_vec())));
+            for (remote, bytes) in sent {
+                self.carry(
+                    1 - side,
+                    if side == CLIENT {
+                        self.client_at
+                    } else {
+                        remote
+                    },
+                    bytes,
+                );
+            }
+        }
+        let deadlines = self.sides.iter().filter_map(|it| it.quic.next_deadline());
+        let Some(next) = deadlines
+            .chain(self.link.keys().next().map(|(at, _)| *at))
+            .min()
+        else {
+            return false;
+        };
+        self.now = next.max(self.now + Duration::from_micros(10));
+        self.sides
+            .iter_mut()
+            .for_each(|it| it.quic.shared.now = self.now);
+        while let Some(first) = self.link.first_entry().filter(|it| it.key().0 <= self.now) {
+            let (to, client, mut datagram) = first.remove();
+            self.deliver(to, client, &mut datagram);
+        }
+        self.sides.iter_mut().for_each(Http3::step);
+        true
+    }
+
+    fn until(&mut self, mut is_done: impl FnMut(&mut Self) -> bool) {
+        for _ in 0..200_000 {
+            if is_done(self) {
+                return;
+            }
+            assert!(self.tick(), "nothing more happens");
+        }
+        panic!("it does not end");
+    }
+
+    /// Everything ends by itself, and gives all its memory back.
+    fn expect_empty(&mut self) {
+        assert!((0..200_000).any(|_| !self.tick()), "it does not end");
+        for side in &self.sides {
+            assert!(
+                side.sessions.is_empty()
+                    && side.news.is_empty()
+                    && side.quic.connections().count() == 0
+            );
+            side.quic
+                .visit_usages(&mut |usage| assert_eq!(usage.used, Some(0)));
+        }
+    }
+}

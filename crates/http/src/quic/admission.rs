@@ -1,0 +1,146 @@
+//! Datagrams of no connection: new clients, Retry, versions and resets.
+//!
+//! Invariant: a reply without a connection is shorter than the datagram that caused it.
+
+use super::parameters::Parameters;
+use super::wire::{self, ConnectionId, FIXED, Header, ID_BYTES, Kind, array};
+use super::{DATAGRAM_BYTES, Path, QUIC_UNVALIDATED_MAX, Quic, Shared};
+use crate::http2::memory::Account;
+use alloc::string::ToString;
+use alloc::vec::Vec;
+use rayos_base::time::{Duration, Instant};
+use rayos_socket::fairness::Client;
+use rayos_tls::quic::{Level, Secret};
+
+/// Replies that wait for the end of a tick.
+const REPLIES_MAX: usize = 32;
+const TOKEN_LIFETIME: Duration = Duration::from_secs(30);
+/// A reset is shorter than its cause, so two servers cannot reset each other for ever.
+const RESET_BYTES: core::ops::RangeInclusive<usize> = 21..=42;
+
+impl Quic {
+    /// Returns the new connection that the datagram is for.
+    pub(super) fn admit(
+        &mut self,
+        path: Path,
+        header: &Header<'_>,
+        datagram: &[u8],
+    ) -> Option<u32> {
+        let requests = self.listeners.get(&path.local.port).copied();
+        let is_padded = datagram.len() >= DATAGRAM_BYTES;
+        match (header.kind, requests) {
+            (Kind::Protected(Level::Initial), Some(requests))
+                if is_padded && header.destination.len() >= ID_BYTES =>
+            {
+                return self.on_initial(path, header, requests);
+            }
+            (Kind::OtherVersion, Some(_)) if is_padded => {
+                self.shared.counters.version_negotiations += 1;
+                self.reply(path, wire::versions(header));
+            }
+            (Kind::Protected(Level::Application), Some(_))
+                if datagram.len() > *RESET_BYTES.start() =>
+            {
+                let noise = (datagram.len() - 1).min(*RESET_BYTES.end()) - 16;
+                let mut reset =
+                    [self.shared.unguessable::<16>(), self.shared.unguessable()].concat();
+                reset.truncate(noise);
+                reset[0] = reset[0] & 0x3f | FIXED;
+                reset.extend(self.shared.reset_token(header.destination));
+                self.shared.counters.resets += 1;
+                self.reply(path, reset);
+            }
+            (Kind::Protected(Level::Application), None) => self.maybe_on_reset(path, datagram),
+            _ => self.shared.counters.packets_dropped += 1,
+        }
+        None
+    }
+
+    fn maybe_on_reset(&mut self, path: Path, datagram: &[u8]) {
+        let mut all = self
+            .slots
+            .iter()
+            .map(|(serial, it)| (*serial, &it.connection));
+        let found = all.find(|(_, it)| it.path.remote == path.remote && it.is_reset_by(datagram));
+        match found
+            .map(|(serial, _)| serial)
+            .and_then(|serial| self.wake(serial))
+        {
+            Some((connection, shared)) => connection.stop("connection reset", None, shared),
+            None => self.shared.counters.packets_dropped += 1,
+        }
+    }
+
+    fn reply(&mut self, path: Path, datagram: Vec<u8>) {
+        if self.replies.len() < REPLIES_MAX {
+            self.replies.push((path, datagram));
+        }
+    }
+
+    fn on_initial(&mut self, path: Path, header: &Header<'_>, requests: u64) -> Option<u32> {
+        let destination = ConnectionId::new(header.destination)?;
+        ConnectionId::new(header.source)?;
+        let original_id = self.shared.redeem(path, header);
+        let id = self.shared.new_id();
+        // Forged addresses may take only a small part of the memory.
+        if original_id.is_none()
+            && (self.unvalidated.len() >= QUIC_UNVALIDATED_MAX || self.shared.is_short_of_memory())
+        {
+            let token = self
+                .shared
+                .token(self.shared.now, path, [&id, &destination]);
+            self.shared.counters.retries += 1;
+            self.reply(path, wire::retry(header, &id, &token));
+            return None;
+        }
+        let own = Parameters {
+            source_id: Some(id),
+            original_id: original_id.or(Some(destination)),
+            retry_id: original_id.map(|_| destination),
+            reset_token: Some(self.shared.reset_token(&id)),
+            streams: [requests, 0],
+            ..Parameters::DEFAULT
+        };
+        self.add(
+            (path, Account::Client(Client::of(path.remote.address))),
+            own,
+            None,
+        )
+    }
+}
+
+impl Shared {
+    pub(super) fn unguessable<const COUNT: usize>(&mut self) -> [u8; COUNT] {
+        self.draws += 1;
+        let tag = self.secret.tag(b'U', &[&self.draws.to_be_bytes()]);
+        core::array::from_fn(|index| tag[index])
+    }
+
+    pub(super) fn new_id(&mut self) -> ConnectionId {
+        ConnectionId::new(&self.unguessable::<ID_BYTES>()).unwrap_or_default()
+    }
+
+    fn reset_token(&self, id: &[u8]) -> [u8; 16] {
+        self.secret.tag(b'R', &[id])
+    }
+
+    /// Proves that the client gets what is sent to its address. With the id that it must come to, and its first one.
+    fn token(&self, at: Instant, path: Path, [id, original_id]: [&[u8]; 2]) -> Vec<u8> {
+        let (time, client) = (at.as_nanos().to_be_bytes(), path.remote.to_string());
+        let lengths = [client.len() as u8, id.len() as u8];
+        let tag = self
+            .secret
+            .tag(b'T', &[&time, &lengths, client.as_bytes(), id, original_id]);
+        [&time[..], &tag, original_id].concat()
+    }
+
+    /// The client's first id, if the token is ours and still valid.
+    fn redeem(&self, path: Path, header: &Header<'_>) -> Option<ConnectionId> {
+        let mut rest = header.token;
+        let at = Instant::from_nanos(u64::from_be_bytes(array(&mut rest)?));
+        let original_id = ConnectionId::new(rest.get(16..)?)?;
+        let expected = self.token(at, path, [header.destination, &original_id]);
+        (Secret::is_same(&expected, header.token) && self.now.since(at) < TOKEN_LIFETIME)
+            .then_some(original_id)
+    }
+}

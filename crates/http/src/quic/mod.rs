@@ -1,0 +1,406 @@
+//! QUIC version 1 (RFC 9000 to 9002): the table of connections.
+//!
+//! It is given datagrams and the time, and hands out datagrams and the jobs of handshakes. It allocates nothing before
+//! the first packet. A connection is looked at only when something has happened to it.
+//! Limits: `QUIC_MEMORY_BYTES_MAX`, `QUIC_UNVALIDATED_MAX`, `QUIC_DATAGRAMS_A_TICK`.
+
+mod admission;
+mod buffers;
+mod connection;
+#[cfg(not(target_os = "none"))]
+mod forge;
+mod frame;
+pub mod parameters;
+mod receive;
+mod recovery;
+mod send;
+mod space;
+mod streams;
+#[cfg(test)]
+pub mod tests;
+pub mod wire;
+
+pub use connection::{Computed, Connection, Job};
+pub use frame::Fault;
+pub use streams::{ONE_WAY, READER_BYTES};
+
+use self::connection::{CONNECTION_BYTES, HANDSHAKE_BYTES};
+use self::parameters::Parameters;
+use self::wire::{ConnectionId, Header};
+use crate::http2::memory::{Account, Memory, Purpose};
+use alloc::boxed::Box;
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::vec::Vec;
+use core::ops::Range;
+use rayos_base::metric::Usage;
+use rayos_base::time::Instant;
+use rayos_socket::fairness::Client;
+use rayos_socket::packet::Endpoint;
+use rayos_tls::quic::Secret;
+
+limits! {
+    /// Buffers and windows of all QUIC connections; at most 1/16 of the memory.
+    QUIC_MEMORY_BYTES_MAX = 256 << 20;
+    /// QUIC handshakes with addresses that may be forged; further clients must answer a Retry first.
+    QUIC_UNVALIDATED_MAX = 16;
+    /// QUIC datagrams that are sent in a tick; as many as a socket of another node can queue.
+    QUIC_DATAGRAMS_A_TICK = 64;
+}
+
+/// The numbers of connections. As slots of stream ids, they are used by neither TCP nor HTTP/2.
+pub const SERIALS: Range<u32> = 1 << 31..u32::MAX;
+/// What every path must carry. We send nothing larger.
+const DATAGRAM_BYTES: usize = 1200;
+const DATAGRAMS_A_TURN: usize = 8;
+/// Half of what a key of AES-GCM may protect (RFC 9001, 6.6).
+const PACKETS_A_KEY: u64 = 1 << 22;
+
+counters! {
+    /// What became of QUIC connections.
+    pub struct Counters: "quic" {
+        /// Completed QUIC handshakes.
+        handshakes,
+        /// Clients that were asked to prove their address.
+        retries,
+        /// Clients that were told which version of QUIC to use.
+        version_negotiations,
+        /// Packets for unknown connections that were answered with a reset.
+        resets,
+        /// Changes of keys, by either side.
+        key_updates,
+        /// Times that a client went on from another address.
+        address_changes,
+        /// Connections that ended with an error of QUIC or TLS.
+        errors,
+        /// Connections that ended because the peer was silent.
+        timed_out,
+        /// Connections and requests that were refused for lack of memory.
+        out_of_memory,
+        /// QUIC datagrams that have arrived.
+        datagrams_received,
+        /// QUIC datagrams that were sent.
+        datagrams_sent,
+        /// Packets that were damaged, forged, repeated or unexpected.
+        packets_dropped,
+        /// Packets that were sent and did not arrive.
+        packets_lost,
+        /// Times that no acknowledgement came in time.
+        probe_timeouts,
+    }
+}
+
+/// The two ends of a datagram. A client's own address is unspecified until it has been answered.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Path {
+    pub local: Endpoint,
+    pub remote: Endpoint,
+}
+
+/// What all connections use.
+pub struct Shared {
+    pub now: Instant,
+    pub counters: Counters,
+    pub last_failure: Option<(Endpoint, &'static str)>,
+    pub memory: Memory,
+    secret: Secret,
+    draws: u64,
+    packets_a_key: u64,
+}
+
+impl Shared {
+    const fn is_short_of_memory(&self) -> bool {
+        self.memory.free() < QUIC_UNVALIDATED_MAX * (CONNECTION_BYTES + HANDSHAKE_BYTES)
+    }
+}
+
+struct Slot {
+    connection: Connection,
+    timer: Option<Instant>,
+}
+
+pub struct Quic {
+    pub shared: Shared,
+    /// The ports that take clients, each with the number of requests that one of them may have open.
+    pub listeners: BTreeMap<u16, u64>,
+    /// Connections of which the layer above has news; they may be gone.
+    pub woken: BTreeSet<u32>,
+    slots: BTreeMap<u32, Box<Slot>>,
+    by_id: BTreeMap<ConnectionId, u32>,
+    timers: BTreeSet<(Instant, u32)>,
+    /// Connections that may have something to send, and the one whose turn it was.
+    touched: BTreeSet<u32>,
+    last_sent: u32,
+    unvalidated: BTreeSet<u32>,
+    /// Handshakes that wait for a worker. Addresses take turns.
+    waiting: BTreeSet<(Client, u32)>,
+    last_served: Option<Client>,
+    replies: Vec<(Path, Vec<u8>)>,
+    last_serial: u32,
+}
+
+impl Quic {
+    pub fn new(secret: [u8; 32], memory_bytes: usize) -> Self {
+        Self {
+            shared: Shared {
+                now: Instant::ZERO,
+                counters: Counters::default(),
+                last_failure: None,
+                memory: Memory::new(QUIC_MEMORY_BYTES_MAX.min(memory_bytes / 16)),
+                secret: Secret(secret),
+                draws: 0,
+                packets_a_key: PACKETS_A_KEY,
+            },
+            listeners: BTreeMap::new(),
+            woken: BTreeSet::new(),
+            slots: BTreeMap::new(),
+            by_id: BTreeMap::new(),
+            timers: BTreeSet::new(),
+            touched: BTreeSet::new(),
+            last_sent: 0,
+            unvalidated: BTreeSet::new(),
+            waiting: BTreeSet::new(),
+            last_served: None,
+            replies: Vec::new(),
+            last_serial: 0,
+        }
+    }
+
+    pub fn get(&self, serial: u32) -> Option<&Connection> {
+        self.slots.get(&serial).map(|it| &it.connection)
+    }
+
+    /// To change a connection; it gets a turn to send.
+    pub fn touch(&mut self, serial: u32) -> Option<(&mut Connection, &mut Shared)> {
+        let slot = self.slots.get_mut(&serial)?;
+        self.touched.insert(serial);
+        Some((&mut slot.connection, &mut self.shared))
+    }
+
+    fn wake(&mut self, serial: u32) -> Option<(&mut Connection, &mut Shared)> {
+        self.woken.insert(serial);
+        self.touch(serial)
+    }
+
+    /// The server must have a certificate for the name. `None` without memory.
+    pub fn connect(&mut self, path: Path, name: Box<str>) -> Option<u32> {
+        let own = Parameters {
+            source_id: Some(self.shared.new_id()),
+            original_id: Some(self.shared.new_id()),
+            ..Parameters::DEFAULT
+        };
+        let account = Account::Server(Client::of(path.remote.address), path.remote.port);
+        let serial = self.add((path, account), own, Some(name))?;
+        self.review(serial);
+        Some(serial)
+    }
+
+    fn add(
+        &mut self,
+        (path, account): (Path, Account),
+        own: Parameters,
+        name: Option<Box<str>>,
+    ) -> Option<u32> {
+        if !self.shared.memory.maybe_take(
+            account,
+            CONNECTION_BYTES + HANDSHAKE_BYTES,
+            Purpose::Start,
+        ) {
+            self.shared.counters.out_of_memory += 1;
+            return None;
+        }
+        let serial = loop {
+            let next = Some(self.last_serial + 1).filter(|it| SERIALS.contains(it));
+            self.last_serial = next.unwrap_or(SERIALS.start);
+            if !self.slots.contains_key(&self.last_serial) {
+                break self.last_serial;
+            }
+        };
+        let connection = Connection::new(self.shared.now, (path, account), own, name);
+        self.by_id.insert(connection.local_id, serial);
+        if !connection.is_client {
+            self.by_id.insert(connection.first_id(), serial);
+        }
+        self.slots.insert(
+            serial,
+            Box::new(Slot {
+                connection,
+                timer: None,
+            }),
+        );
+        self.touched.insert(serial);
+        Some(serial)
+    }
+
+    fn remove(&mut self, serial: u32) {
+        let Some(Slot { connection, timer }) = self.slots.remove(&serial).map(|it| *it) else {
+            return;
+        };
+        self.by_id.remove(&connection.local_id);
+        if !connection.is_client {
+            self.by_id.remove(&connection.first_id());
+        }
+        self.timers.remove(&(timer.unwrap_or_default(), serial));
+        self.unvalidated.remove(&serial);
+        self.woken.insert(serial);
+        let streams = &connection.streams;
+        self.shared
+            .memory
+            .give_back(streams.account, connection.charged + streams.charged);
+    }
+
+    /// Keeps the lists of handshakes up to date.
+    fn review(&mut self, serial: u32) {
+        let Some(Slot { connection, .. }) = self.slots.get(&serial).map(|it| &**it) else {
+            return;
+        };
+        if connection.has_job() {
+            self.waiting
+                .insert((Client::of(connection.path.remote.address), serial));
+        }
+        match connection.allowance.is_some() && !connection.is_established() {
+            true => self.unvalidated.insert(serial),
+            false => self.unvalidated.remove(&serial),
+        };
+    }
+
+    /// The datagram is decrypted in place.
+    pub fn receive(&mut self, path: Path, datagram: &mut [u8]) {
+        self.shared.counters.datagrams_received += 1;
+        let Some(header) = Header::parse(datagram) else {
+            self.shared.counters.packets_dropped += 1;
+            return;
+        };
+        let known =
+            ConnectionId::new(header.destination).and_then(|id| self.by_id.get(&id).copied());
+        let Some(serial) = known.or_else(|| self.admit(path, &header, datagram)) else {
+            return;
+        };
+        let Some((connection, shared)) = self.wake(serial) else {
+            return;
+        };
+        connection.receive(path, datagram, shared);
+        // What could not be decrypted leaves nothing behind.
+        match known.is_none() && connection.peer_ids.is_empty() {
+            true => self.remove(serial),
+            false => self.review(serial),
+        }
+    }
+
+    /// Does what is due at `shared.now`.
+    pub fn step(&mut self) {
+        while let Some(&(_, serial)) = self.timers.first().filter(|(at, _)| *at <= self.shared.now)
+        {
+            self.timers.pop_first();
+            if let Some((connection, shared)) = self.wake(serial) {
+                connection.on_time(shared);
+            }
+        }
+    }
+
+    pub fn has_waiting_handshakes(&self) -> bool {
+        !self.waiting.is_empty()
+    }
+
+    /// Its result goes to `on_computed`.
+    pub fn next_job(&mut self) -> Option<(u32, Job)> {
+        loop {
+            let next = self
+                .last_served
+                .and_then(|last| self.waiting.range((last, u32::MAX)..).next());
+            let turn @ (client, serial) = *next.or(self.waiting.first())?;
+            self.waiting.remove(&turn);
+            self.last_served = Some(client);
+            if let Some(job) = self
+                .slots
+                .get_mut(&serial)
+                .and_then(|it| it.connection.take_job())
+            {
+                return Some((serial, job));
+            }
+        }
+    }
+
+    /// The outer error says why the job did not run.
+    pub fn on_computed(&mut self, serial: u32, computed: Result<Computed, &'static str>) {
+        let computed = computed.map_err(|why| Fault(Fault::INTERNAL, why));
+        let computed = computed.and_then(|it| {
+            it.map_err(|alert| Fault(Fault::TLS + u64::from(alert.0), alert.1.text()))
+        });
+        if let Some((connection, shared)) = self.wake(serial) {
+            connection.on_computed(computed, shared);
+            self.review(serial);
+        }
+    }
+
+    /// A datagram that `send` cannot get rid of is lost like any other.
+    pub fn transmit(&mut self, send: &mut dyn FnMut(Path, &[u8])) {
+        for (path, reply) in core::mem::take(&mut self.replies) {
+            self.shared.counters.datagrams_sent += 1;
+            send(path, &reply);
+        }
+        let (mut budget, mut datagram) = (QUIC_DATAGRAMS_A_TICK, Vec::new());
+        while budget >= DATAGRAMS_A_TURN
+            && let Some(&serial) = self
+                .touched
+                .range(self.last_sent + 1..)
+                .next()
+                .or(self.touched.first())
+        {
+            self.last_sent = serial;
+            let mut turn = DATAGRAMS_A_TURN;
+            while let Some(slot) = self.slots.get_mut(&serial).filter(|_| turn > 0) {
+                datagram.clear();
+                slot.connection.fill(&mut self.shared, &mut datagram);
+                if datagram.is_empty() {
+                    break;
+                }
+                send(slot.connection.path, &datagram);
+                self.shared.counters.datagrams_sent += 1;
+                (turn, budget) = (turn - 1, budget - 1);
+            }
+            if turn > 0 {
+                self.rest(serial);
+            }
+        }
+    }
+
+    /// It has nothing more to send now: sets its timer, or forgets it.
+    fn rest(&mut self, serial: u32) {
+        self.touched.remove(&serial);
+        let (now, Some(slot)) = (self.shared.now, self.slots.get_mut(&serial)) else {
+            return;
+        };
+        let at = slot.connection.next_deadline(now);
+        if slot.connection.end.is_some() && at.is_some_and(|at| at <= now) {
+            return self.remove(serial);
+        }
+        if let Some(before) = core::mem::replace(&mut slot.timer, at) {
+            self.timers.remove(&(before, serial));
+        }
+        self.timers.extend(at.map(|at| (at, serial)));
+    }
+
+    pub fn next_deadline(&self) -> Option<Instant> {
+        match self.touched.is_empty() && self.woken.is_empty() {
+            true => self.timers.first().map(|(at, _)| *at),
+            false => Some(Instant::ZERO),
+        }
+    }
+
+    pub fn connections(&self) -> impl Iterator<Item = &Connection> {
+        self.slots.values().map(|it| &it.connection)
+    }
+
+    pub fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {
+        let (memory, counters) = (&self.shared.memory, &self.shared.counters);
+        visit(
+            &memory
+                .usage("QUIC_MEMORY_BYTES_MAX")
+                .refused(counters.out_of_memory),
+        );
+        visit(
+            &Usage::of("QUIC_UNVALIDATED_MAX", QUIC_UNVALIDATED_MAX)
+                .used(self.unvalidated.len() as u64),
+        );
+    }
+}

@@ -1,0 +1,166 @@
+//! The keys and packets of one level (RFC 9000, 12.3 and 13).
+
+use super::buffers::{Inbox, Outbox, Ranges};
+use super::frame;
+use super::wire::{Unmasked, put};
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+use core::mem::replace;
+use core::ops::Range;
+use rayos_base::time::{Duration, Instant};
+use rayos_tls::quic::{KeyPair, PacketKey};
+
+/// Ranges of packet numbers that are remembered; what is older counts as a duplicate.
+const RANGES_MAX: usize = 24;
+/// A little less than the 25 ms that peers expect.
+const ACK_DELAY: Duration = Duration::from_millis(20);
+
+/// A frame that is sent again, with the latest values, until it is acknowledged.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Control {
+    Challenge,
+    HandshakeDone,
+    MaxStreams(usize),
+    Window(u64),
+    Reset(u64),
+    Stop(u64),
+    RetireId(u64),
+    Ping,
+}
+
+#[derive(Clone, Debug)]
+pub enum Carried {
+    Crypto(Range<u64>),
+    /// With its id, and whether it ends here.
+    Stream(u64, Range<u64>, bool),
+    Control(Control),
+}
+
+/// A packet that must be acknowledged.
+pub struct Sent {
+    pub at: Instant,
+    pub bytes: usize,
+    pub carried: Vec<Carried>,
+}
+
+#[derive(Default)]
+pub struct Space {
+    /// `None` before the handshake has made them, and after they were discarded.
+    pub keys: Option<KeyPair>,
+    pub update: Option<KeyUpdate>,
+    pub inbox: Inbox,
+    pub outbox: Outbox,
+    pub next_number: u64,
+    pub sent: BTreeMap<u64, Sent>,
+    pub largest_acknowledged: Option<u64>,
+    /// When the oldest packet that was overtaken counts as lost.
+    pub loss_at: Option<Instant>,
+    /// Packets that may leave whatever the congestion window says.
+    pub probes: u8,
+    received: Ranges,
+    forgotten_below: u64,
+    largest_at: Instant,
+    /// When an acknowledgement must leave.
+    pub ack_at: Option<Instant>,
+}
+
+/// Both directions change their keys together (RFC 9001, 6).
+pub struct KeyUpdate {
+    pub phase: bool,
+    /// The peer's keys before and after the current one.
+    previous: Option<PacketKey>,
+    next: PacketKey,
+    /// The first packet numbers under the current keys.
+    first_received: u64,
+    pub first_sent: u64,
+}
+
+impl Space {
+    pub fn start_updates(&mut self) {
+        self.update = self.keys.as_ref().map(|keys| KeyUpdate {
+            phase: false,
+            previous: None,
+            next: keys.remote.packet.next(),
+            first_received: 0,
+            first_sent: 0,
+        });
+    }
+
+    pub fn update_keys(&mut self) {
+        if let (Some(keys), Some(update)) = (&mut self.keys, &mut self.update) {
+            keys.local.packet = keys.local.packet.next();
+            let after = update.next.next();
+            update.previous = Some(replace(
+                &mut keys.remote.packet,
+                replace(&mut update.next, after),
+            ));
+            update.phase = !update.phase;
+            (update.first_received, update.first_sent) = (u64::MAX, self.next_number);
+        }
+    }
+
+    pub fn expected(&self) -> u64 {
+        self.received.end()
+    }
+
+    /// The payload if it is authentic, and whether the peer has updated its keys with it.
+    pub fn open<'a>(&mut self, packet: Unmasked<'a>) -> Option<(&'a [u8], bool)> {
+        let (number, current) = (packet.number, &self.keys.as_ref()?.remote.packet);
+        let (payload, is_update) = match &self.update {
+            Some(it) if packet.key_phase() != it.phase && number < it.first_received => {
+                return Some((packet.open(it.previous.as_ref()?)?, false));
+            }
+            Some(it) if packet.key_phase() != it.phase => (packet.open(&it.next)?, true),
+            _ => (packet.open(current)?, false),
+        };
+        if is_update {
+            self.update_keys();
+        }
+        if let Some(update) = &mut self.update {
+            update.first_received = update.first_received.min(number);
+        }
+        Some((payload, is_update))
+    }
+
+    pub fn is_duplicate(&self, number: u64) -> bool {
+        number < self.forgotten_below || self.received.contains(number)
+    }
+
+    pub fn on_received(&mut self, now: Instant, number: u64, elicits_ack: bool) {
+        if elicits_ack {
+            // Only a single packet in order, after the handshake, may wait for another (13.2.1).
+            let may_wait =
+                self.ack_at.is_none() && self.update.is_some() && number == self.expected();
+            self.ack_at = Some(if may_wait { now + ACK_DELAY } else { now });
+        }
+        if number >= self.expected() {
+            self.largest_at = now;
+        }
+        self.received.insert(number..number + 1);
+        if self.received.0.len() > RANGES_MAX {
+            self.forgotten_below = self.received.0.remove(0).end;
+        }
+    }
+
+    pub fn put_ack(&self, now: Instant, out: &mut Vec<u8>) {
+        let Some((top, others)) = self.received.0.split_last() else {
+            return;
+        };
+        let delay = now.since(self.largest_at).as_micros() >> 3;
+        put(
+            out,
+            &[
+                frame::ACK,
+                top.end - 1,
+                delay,
+                others.len() as u64,
+                top.end - top.start - 1,
+            ],
+        );
+        let mut above = top.start;
+        for range in others.iter().rev() {
+            put(out, &[above - range.end - 1, range.end - range.start - 1]);
+            above = range.start;
+        }
+    }
+}

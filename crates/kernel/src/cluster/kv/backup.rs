@@ -1,0 +1,302 @@
+//! `kv backup`, `kv restore` and `raft restore`: all data as a file.
+//!
+//! A backup is a snapshot, which the node keeps anyway. A restore goes through the log piece by piece, and the last
+//! entry replaces the data on all nodes.
+
+use super::Database;
+use super::kv;
+use super::replica::{Replica, take_origins};
+use crate::storage::Storage;
+use crate::storage::commands::files;
+use crate::subsystem::*;
+use alloc::boxed::Box;
+use alloc::string::{String, ToString};
+use core::fmt;
+use rayos_base::file_sink::{FileId, FileSink};
+use rayos_base::oneshot::{Answer, Reply, question};
+use rayos_base::report::Bytes;
+use rayos_base::report::Report;
+use rayos_base::time::Duration;
+use rayos_block::overwrite;
+use rayos_fat::files::{Act, Files, Wish};
+use rayos_objects::CATALOG;
+use rayos_raft::{Index, Raft, SnapshotReader};
+use rayos_redis::state::system::SystemRequest;
+
+/// For as much data as there can be, on slow disks.
+const LIMIT: Duration = Duration::from_secs(600);
+const FILE: Argument = required("FILE", Word::File);
+const FORCE: Argument = optional("FORCE", Word::Keyword(&[overwrite::FORCE]));
+
+pub const ROWS: Rows = &[
+    more(
+        "kv",
+        &[
+            action(
+                "backup",
+                "write all data to a file",
+                &[FILE, FORCE],
+                ADMINISTER_TO_FILE,
+                change(back_up),
+            ),
+            action(
+                "restore",
+                "replace the data of the whole cluster by a backup",
+                &[FILE, FORCE],
+                ADMINISTER_FROM_FILE,
+                change(restore_keys),
+            ),
+        ],
+    ),
+    more(
+        "raft",
+        &[action(
+            "restore",
+            "replace the data, the schedule and the mesh by a backup",
+            &[FILE, FORCE],
+            ADMINISTER_FROM_FILE,
+            change(restore_all),
+        )],
+    ),
+];
+
+/// A snapshot on its way into a file.
+pub struct Backup {
+    /// The last entry that has to be in it.
+    through: Index,
+    /// Rings when it can be read.
+    bell: Reply<()>,
+    reader: Option<SnapshotReader>,
+}
+
+impl Backup {
+    /// Has there been no snapshot for it yet?
+    pub const fn is_waiting(&self) -> bool {
+        self.reader.is_none()
+    }
+
+    /// Is there memory for one more snapshot, which the log needs?
+    pub fn leaves_room(&self, raft: &Raft, bytes: u64) -> bool {
+        let reader = self.reader.as_ref();
+        reader.is_none_or(|reader| raft.has_room_beside(reader.snapshot(), bytes))
+    }
+}
+
+impl Replica {
+    /// Does somebody wait for a snapshot? One that is new enough is given out.
+    pub fn wants_backup(&mut self) -> bool {
+        // A split that begins before the snapshot would take keys out of it.
+        self.backup
+            .take_if(|it| it.bell.is_abandoned() || it.is_waiting() && self.state.is_split());
+        let Some(backup) = self.backup.as_mut().filter(|it| it.is_waiting()) else {
+            return false;
+        };
+        let newest = self.raft.snapshot();
+        let Some(newest) = newest.filter(|newest| newest.at.index >= backup.through) else {
+            return true;
+        };
+        let mut reader = SnapshotReader::new(newest.clone());
+        // It was written here, so it has them.
+        let _ = take_origins(&mut reader);
+        backup.reader = Some(reader);
+        backup.bell.offer(());
+        false
+    }
+}
+
+impl Database {
+    /// Keeps the data as it is now, for one reader at a time.
+    fn begin_backup(&mut self, bell: Reply<()>) -> Result<(), Failure> {
+        self.check_unsplit()?;
+        let replica = &mut self.running_mut()?.replica;
+        if let Some(error) = &replica.error {
+            return Err(Failure::new(format_args!("{error}")));
+        }
+        let other = replica.backup.as_ref();
+        if other.is_some_and(|other| !other.bell.is_abandoned()) {
+            return Err("another backup is being written; try again later".into());
+        }
+        replica.backup = Some(Backup {
+            through: replica.raft.applied(),
+            bell,
+            reader: None,
+        });
+        Ok(())
+    }
+
+    /// Gives the file as much as it takes now.
+    fn copy_to(&mut self, files: &mut Files, file: FileId) -> Result<(), Failure> {
+        let backup = self.running_mut()?.replica.backup.as_mut();
+        let reader = backup.and_then(|backup| backup.reader.as_mut());
+        let reader = reader.ok_or("too much was written meanwhile; try again")?;
+        while files.room(file) > 0 {
+            let taken = files.take(file, reader.next());
+            if taken == 0 {
+                files.end(file);
+            }
+            reader.advance(taken);
+        }
+        Ok(())
+    }
+
+    /// The keys that a restore would replace, as far as this node knows.
+    fn keys(&self) -> Result<usize, Failure> {
+        self.check_unsplit()?;
+        Ok(self.running()?.replica.state.keys())
+    }
+}
+
+fn back_up(call: &Call<'_>, _: &mut Around, _: &mut Report) -> Result<Then, Failure> {
+    let path: Box<str> = call.text(0).unwrap_or_default().into();
+    let wish = files::wish(&path, Act::Receive)?;
+    let is_forced = call.text(1).is_some();
+    Ok(Then::wait(LIMIT, async move |mut cx| {
+        // Behind it, this node has all that was acknowledged.
+        ask(&mut cx, &[b"DBSIZE"]).await?;
+        if !is_forced && exists(&mut cx, &path).await? {
+            let force = overwrite::FORCE;
+            return Err(about(
+                &path,
+                &format_args!("already exists; add {force} to replace it"),
+            ));
+        }
+        let snapshot = cx.begin(|around, bell| around.get_mut::<Database>().begin_backup(bell));
+        let mut snapshot = snapshot?;
+        snapshot.next().await?;
+        let (file, mut ready) = open(&mut cx, wish)?;
+        loop {
+            ready.next().await?;
+            let size = cx.with(|around, _| {
+                around.with(
+                    |storage: &mut Storage, around| match storage.files.outcome(file) {
+                        Some(outcome) => outcome.map(Some).map_err(|error| about(&path, &error)),
+                        None => around
+                            .get_mut::<Database>()
+                            .copy_to(&mut storage.files, file)
+                            .map(|()| None),
+                    },
+                )
+            });
+            if let Some(size) = size? {
+                cx.say(format_args!("wrote {} to {path}", Bytes(size)));
+                return Ok(());
+            }
+        }
+    }))
+}
+
+fn restore_keys(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
+    restore(call, around, false)
+}
+
+/// A command of its own, so that the policy and the audit trail can tell it from `kv restore`.
+fn restore_all(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
+    if call.text(1).is_none() {
+        return Err("this replaces the data and the services on all nodes; add force".into());
+    }
+    restore(call, around, true)
+}
+
+fn restore(call: &Call<'_>, around: &mut Around, includes_system: bool) -> Result<Then, Failure> {
+    let path: Box<str> = call.text(0).unwrap_or_default().into();
+    let wish = files::wish(&path, Act::Send)?;
+    let is_forced = call.text(1).is_some();
+    let name = (u64::from_le_bytes(around.seed()) >> 1).to_string();
+    Ok(Then::wait(LIMIT, async move |mut cx| {
+        ask(&mut cx, &[b"DBSIZE"]).await?;
+        let keys = cx.with(|around, _| around.get::<Database>().keys())?;
+        if keys > 0 && !is_forced {
+            let (keys, force) = (Keys(keys), overwrite::FORCE);
+            return Err(Failure::new(format_args!(
+                "the store holds {keys}; add {force} to replace them on all nodes"
+            )));
+        }
+        let (file, mut ready) = open(&mut cx, wish)?;
+        let mut size = 0_usize;
+        loop {
+            ready.next().await?;
+            let Some(piece) = cx.with(|around, _| around.get_mut::<Storage>().files.read(file))
+            else {
+                break;
+            };
+            let piece = piece.map_err(|error| about(&path, &error))?;
+            if !piece.is_empty() {
+                let at = size.to_string();
+                ask(
+                    &mut cx,
+                    &[b"RAYOS.RESTORE", name.as_bytes(), at.as_bytes(), &piece],
+                )
+                .await?;
+                size += piece.len();
+            }
+        }
+        if size == 0 {
+            return Err(about(&path, &"the file is empty"));
+        }
+        if includes_system {
+            let request = SystemRequest::Restore {
+                name: name.parse()?,
+                bytes: size,
+                // The catalog describes the disks, which do not go back in time.
+                except: CATALOG.into(),
+            };
+            let restored = cx.ask(|around, reply| {
+                let running = around.get_mut::<Database>().running_mut();
+                running.map(|it| it.system.submit(Some(&request), reply))
+            });
+            restored.await??;
+            cx.say(format_args!("restored the data, the schedule and the mesh"));
+            return Ok(());
+        }
+        let size = size.to_string();
+        let keys = ask(
+            &mut cx,
+            &[b"RAYOS.RESTORE", name.as_bytes(), size.as_bytes()],
+        )
+        .await?;
+        cx.say(format_args!("restored {}", Keys(keys.parse()?)));
+        Ok(())
+    }))
+}
+
+fn open(cx: &mut Cx, wish: Wish) -> Result<(FileId, Answer<()>), Failure> {
+    let (bell, ready) = question();
+    let file = cx.with(|around, _| around.get_mut::<Storage>().files.start(wish, Some(bell)))?;
+    Ok((file, ready))
+}
+
+/// Can a file of that name be read?
+async fn exists(cx: &mut Cx, path: &str) -> Result<bool, Failure> {
+    let (file, mut ready) = open(cx, files::wish(path, Act::Send)?)?;
+    ready.next().await?;
+    Ok(cx.with(|around, _| {
+        let files = &mut around.get_mut::<Storage>().files;
+        let is_there = !matches!(files.read(file), Some(Err(_)));
+        files.give_up(file);
+        is_there
+    }))
+}
+
+/// Has a command executed; its reply is a status or a number.
+async fn ask(cx: &mut Cx, words: &[&[u8]]) -> Result<String, Failure> {
+    let reply = kv::ask(cx, kv::request(words)).await?;
+    let text = String::from_utf8_lossy(&reply);
+    let text = text.trim_end();
+    match text.strip_prefix('-') {
+        Some(error) => Err(error.strip_prefix("ERR ").unwrap_or(error).into()),
+        None => Ok(text.trim_start_matches([':', '+']).into()),
+    }
+}
+
+struct Keys(usize);
+
+impl fmt::Display for Keys {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let plural = if self.0 == 1 { "" } else { "s" };
+        write!(f, "{} key{plural}", self.0)
+    }
+}
+
+fn about(path: &str, error: &dyn fmt::Display) -> Failure {
+    Failure::new(format_args!("{path}: {error}"))
+}

@@ -1,0 +1,232 @@
+//! The store's clock, which expires keys and which no single node can move.
+//!
+//! It is this node's monotonic clock plus an offset. Every node polls the voters for their store clock and their wall
+//! clock, and follows only what a quorum reports. Wall clocks step it forward only while the whole cluster starts,
+//! which accounts for the time that the cluster was off. Later they only slew it, so TTLs keep their length.
+//!
+//! Invariant: it is never behind an entry that any shard is known to have committed.
+
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+use rayos_base::codec::{Reader, Unreadable, Writer};
+use rayos_base::time::{Duration, Instant};
+use rayos_raft::{Membership, NodeId};
+
+const POLL_PERIOD: Duration = Duration::from_secs(1);
+/// Also the period of polls while a quorum is missing.
+const ADJUST_PERIOD: Duration = Duration::from_millis(100);
+const SAMPLE_AGE_MAX: Duration = Duration::from_secs(3);
+/// How long requests wait for a quorum of clocks. Nodes of older versions never report theirs.
+const QUORUM_TIMEOUT: Duration = Duration::from_secs(2);
+/// Long enough for NTP to correct the real-time clocks.
+const STARTUP: Duration = Duration::from_secs(60);
+/// How far this node may run ahead of the quorum's store clocks.
+const LEAD_MS_MAX: i64 = 100;
+/// Slewing changes the rate by 1 %. An idle node does not save up more than `SLEW_MS_MAX`.
+const SLEW_DIVISOR: i64 = 100;
+const SLEW_MS_MAX: i64 = 100;
+
+/// A node's clocks, in milliseconds since 1970.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct ClockReading {
+    wall_ms: Option<i64>,
+    /// `None` until the node has heard a quorum.
+    store_ms: Option<i64>,
+    /// The latest time of a committed entry.
+    committed_ms: i64,
+    /// The cluster's startup is over.
+    is_settled: bool,
+}
+
+/// A reading that was taken at some point between two local instants.
+#[derive(Clone, Copy)]
+struct Sample {
+    sent: Instant,
+    received: Instant,
+    reading: ClockReading,
+}
+
+#[derive(Default)]
+pub struct StoreClock {
+    /// From the monotonic clock, like all offsets here.
+    offset_ms: i64,
+    own: ClockReading,
+    /// The latest of each voter.
+    samples: BTreeMap<NodeId, Sample>,
+    /// How far the store is ahead of the wall clock that a quorum has reached.
+    ahead_ms: Option<i64>,
+    startup_ends: Option<Instant>,
+    has_quorum: bool,
+    /// Since when a quorum is missing.
+    waiting_since: Option<Instant>,
+    adjusted: Option<Instant>,
+    polled: Option<Instant>,
+}
+
+/// What this node knows without asking others.
+pub struct LocalView<'a> {
+    pub node: NodeId,
+    pub members: &'a Membership,
+    pub has_leader: bool,
+    pub wall_ms: Option<u64>,
+    pub committed_ms: u64,
+}
+
+impl StoreClock {
+    pub fn now_ms(&self, now: Instant) -> u64 {
+        (millis(now) + self.offset_ms).max(0) as u64
+    }
+
+    /// May requests use it? After a boot, a pause or a jump of the monotonic clock, others confirm it first.
+    pub fn is_usable(&self, now: Instant) -> bool {
+        let has_timed_out = |since| now.since(since) >= QUORUM_TIMEOUT;
+        self.has_quorum || self.waiting_since.is_some_and(has_timed_out)
+    }
+
+    /// Would the wall clocks fail to bring it back to its present time after a restart?
+    pub fn needs_checkpoints(&self) -> bool {
+        self.ahead_ms.is_none_or(|ahead| ahead > 1000)
+    }
+
+    /// As of the last `update`.
+    pub const fn reading(&self) -> ClockReading {
+        self.own
+    }
+
+    /// How far a voter's wall clock is ahead of the store.
+    pub fn skew_ms(&self, node: NodeId) -> Option<i64> {
+        let sample = self.samples.get(&node)?;
+        let taken = millis(sample.sent).midpoint(millis(sample.received));
+        Some(sample.reading.wall_ms? - taken - self.offset_ms)
+    }
+
+    /// How far this node's wall clock is ahead of the store.
+    pub fn own_skew_ms(&self) -> Option<i64> {
+        Some(self.own.wall_ms? - self.own.store_ms?)
+    }
+
+    pub fn next_poll(&self) -> Instant {
+        let period = match self.has_quorum {
+            true => POLL_PERIOD,
+            false => ADJUST_PERIOD,
+        };
+        self.polled.map_or(Instant::ZERO, |at| at + period)
+    }
+
+    pub const fn on_polled(&mut self, now: Instant) {
+        self.polled = Some(now);
+    }
+
+    /// A voter has answered the poll that was sent at `sent`.
+    pub fn on_reply(&mut self, now: Instant, node: NodeId, sent: Instant, reading: ClockReading) {
+        let sample = Sample {
+            sent,
+            received: now,
+            reading,
+        };
+        self.samples.insert(node, sample);
+    }
+
+    pub fn update(&mut self, now: Instant, local: &LocalView<'_>) {
+        self.own.wall_ms = local.wall_ms.map(|it| it as i64);
+        self.own.committed_ms = self.own.committed_ms.max(local.committed_ms as i64);
+        if !self.has_quorum || self.adjusted.is_none_or(|at| now >= at + ADJUST_PERIOD) {
+            self.adjust(now, local);
+        }
+        self.offset_ms = self.offset_ms.max(self.own.committed_ms - millis(now));
+        let has_started = self.has_quorum || self.own.store_ms.is_some();
+        self.own.store_ms = has_started.then_some(millis(now) + self.offset_ms);
+        let is_waiting = !self.has_quorum && (has_started || local.has_leader);
+        self.waiting_since = is_waiting.then(|| self.waiting_since.unwrap_or(now));
+    }
+
+    fn adjust(&mut self, now: Instant, local: &LocalView<'_>) {
+        let elapsed_ms = millis(now) - millis(self.adjusted.replace(now).unwrap_or(now));
+        self.own.store_ms = self.own.store_ms.map(|_| millis(now) + self.offset_ms);
+        if local.members.seats().is_empty() {
+            return;
+        }
+        self.on_reply(now, local.node, now, self.own);
+        self.samples.retain(|node, sample| {
+            // A reply to a poll of an earlier boot may seem to be from the future.
+            (sample.sent..sample.sent + SAMPLE_AGE_MAX).contains(&now)
+                && local.members.voters().any(|it| it.node == *node)
+        });
+        for Sample { reading, .. } in self.samples.values() {
+            self.own.committed_ms = self.own.committed_ms.max(reading.committed_ms);
+            self.own.is_settled |= reading.is_settled;
+        }
+        let quorum = local.members.voters().count() / 2 + 1;
+        self.has_quorum = self.samples.len() >= quorum;
+        if self.has_quorum {
+            self.follow_store_clocks(quorum);
+            self.follow_wall_clocks(now, quorum, elapsed_ms);
+        }
+    }
+
+    /// Stays close to the store time that a quorum has reached; or all that have one, if they are fewer.
+    fn follow_store_clocks(&mut self, quorum: usize) {
+        let reached = |offsets: Vec<i64>| offsets.iter().rev().take(quorum).min().copied();
+        let lower = self.offsets(|it| (it.reading.store_ms, it.received));
+        let upper = self.offsets(|it| (it.reading.store_ms, it.sent));
+        if let Some((lower, upper)) = reached(lower).zip(reached(upper)) {
+            self.offset_ms = self.offset_ms.min(upper + LEAD_MS_MAX).max(lower);
+        }
+    }
+
+    /// Moves only if a quorum of wall clocks is on the same side of it.
+    fn follow_wall_clocks(&mut self, now: Instant, quorum: usize, elapsed_ms: i64) {
+        let walls = self.offsets(|it| (it.reading.wall_ms, it.received));
+        let bounds = walls.iter().nth_back(quorum - 1).zip(walls.get(quorum - 1));
+        if let Some((&lower, &upper)) = bounds {
+            self.own.is_settled |= now >= *self.startup_ends.get_or_insert(now + STARTUP);
+            let error = self.offset_ms.min(upper).max(lower) - self.offset_ms;
+            let slew = (elapsed_ms / SLEW_DIVISOR).min(SLEW_MS_MAX);
+            self.offset_ms += match self.own.is_settled {
+                true => error.clamp(-slew, slew),
+                false => error.max(-slew),
+            };
+        }
+        self.ahead_ms = bounds.map(|(lower, _)| self.offset_ms - lower);
+    }
+
+    /// The offsets of one clock of each voter, in ascending order.
+    fn offsets(&self, clock: fn(&Sample) -> (Option<i64>, Instant)) -> Vec<i64> {
+        let times = self.samples.values().map(clock);
+        let offsets = times.filter_map(|(time, at)| Some(time? - millis(at)));
+        let mut offsets: Vec<_> = offsets.collect();
+        offsets.sort_unstable();
+        offsets
+    }
+}
+
+const fn millis(at: Instant) -> i64 {
+    (at.as_nanos() / 1_000_000) as i64
+}
+
+impl ClockReading {
+    const UNKNOWN: u64 = u64::MAX;
+    /// Beyond any wall clock, and small enough that sums cannot overflow.
+    const TIME_MAX: u64 = 1 << 48;
+
+    pub fn emit<'a, 'b>(&self, out: &'a mut Writer<'b>) -> &'a mut Writer<'b> {
+        for time in [self.wall_ms, self.store_ms, Some(self.committed_ms)] {
+            out.u64(time.map_or(Self::UNKNOWN, |time| time as u64));
+        }
+        out.u8(self.is_settled.into())
+    }
+
+    pub fn parse(reader: &mut Reader<'_>) -> Result<Self, Unreadable> {
+        let mut time = || match reader.u64()? {
+            Self::UNKNOWN => Ok(None),
+            time @ ..Self::TIME_MAX => Ok(Some(time as i64)),
+            _ => Err(Unreadable::Malformed),
+        };
+        Ok(Self {
+            wall_ms: time()?,
+            store_ms: time()?,
+            committed_ms: time()?.ok_or(Unreadable::Malformed)?,
+            is_settled: reader.flag()?,
+        })
+    }
+}

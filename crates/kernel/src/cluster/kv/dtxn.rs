@@ -1,0 +1,179 @@
+//! `dtxn`: transactions in the shell, as Redis clients have them with `DTXN`.
+
+use super::Database;
+use super::kv;
+use super::shard_commands::shards;
+use super::shards::{Isolation, Shards, Summary};
+use crate::subsystem::*;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+use rayos_base::report::Report;
+use rayos_redis::sharding::Replies;
+
+const ID: Argument = required(
+    "ID",
+    Word::Number {
+        least: 1,
+        most: i64::MAX as u64,
+    },
+);
+const KEY: Argument = required("KEY", Word::Text);
+
+pub const ROWS: Rows = &[command(
+    Group::Cluster,
+    "dtxn",
+    "change several keys of the store, all or nothing",
+    "",
+    &[
+        action(
+            "status",
+            "count this node's transactions",
+            &[],
+            LOOK,
+            look(status),
+        ),
+        action(
+            "list",
+            "list this node's open transactions",
+            &[],
+            LOOK,
+            look(|_, around, report| list(around, report, true)),
+        ),
+        action(
+            "log",
+            "list this node's ended transactions",
+            &[],
+            LOOK,
+            look(|_, around, report| list(around, report, false)),
+        ),
+        action(
+            "begin",
+            "begin a transaction, serializable by default, and show its ID",
+            &[optional("LEVEL", Word::Keyword(Isolation::NAMES))],
+            ADMINISTER,
+            change(|call, _, _| ask(&["begin", call.text(0).unwrap_or("serializable")], "")),
+        ),
+        action(
+            "get",
+            "read a value",
+            &[ID, KEY],
+            ADMINISTER,
+            change(|call, _, _| step(call, "get", "")),
+        ),
+        action(
+            "put",
+            "set a value at the commit",
+            &[ID, KEY, required("VALUE", Word::Text)],
+            ADMINISTER,
+            change(|call, _, _| step(call, "put", "OK")),
+        ),
+        action(
+            "del",
+            "delete a key at the commit",
+            &[ID, KEY],
+            ADMINISTER,
+            change(|call, _, _| step(call, "del", "OK")),
+        ),
+        action(
+            "commit",
+            "apply all changes of a transaction",
+            &[ID],
+            ADMINISTER,
+            change(|call, _, _| step(call, "commit", "committed")),
+        ),
+        action(
+            "abort",
+            "discard a transaction",
+            &[ID],
+            ADMINISTER,
+            change(|call, _, _| step(call, "abort", "aborted")),
+        ),
+    ],
+)];
+
+fn status(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
+    let hub = shards(around).map(Shards::view);
+    let counters = hub
+        .as_ref()
+        .map(|it| it.counters.clone())
+        .unwrap_or_default();
+    let first = around
+        .get::<Database>()
+        .running()
+        .ok()
+        .map(|it| &it.replica);
+    let replicas = shards(around)
+        .into_iter()
+        .flat_map(Shards::replicas)
+        .map(|it| it.1)
+        .chain(first);
+    let prepared = replicas
+        .filter_map(|it| it.state.transactions())
+        .map(|it| it.prepared.len() as u64);
+    report
+        .fields("transactions")
+        .count(
+            "open",
+            hub.map_or(0, |it| it.open_transactions().count() as u64),
+        )
+        .count("committed", counters.committed)
+        .count("aborted", counters.aborted)
+        .count("prepared_here", prepared.sum())
+        .count("recovered", counters.recovered);
+    Ok(())
+}
+
+fn list(around: &Around, report: &mut Report, are_open: bool) -> Result<(), Failure> {
+    let mut table = report.table(
+        "transactions",
+        &["id", "level", "state", "shards", "age_ns", "reason"],
+    );
+    let row = |it: &Summary| {
+        table.row(&[
+            it.number.into(),
+            it.isolation.name().into(),
+            it.stage.name().into(),
+            (it.participants as u64).into(),
+            around.now().since(it.began).into(),
+            it.reason.into(),
+        ]);
+    };
+    match shards(around).map(Shards::view) {
+        Some(hub) if are_open => hub.open_transactions().for_each(row),
+        Some(hub) => hub.ended_transactions().for_each(row),
+        None => {}
+    }
+    Ok(())
+}
+
+fn step(call: &Call<'_>, action: &str, done: &'static str) -> Result<Then, Failure> {
+    let id = call.number(0).unwrap_or_default().to_string();
+    let words = [action, &id]
+        .into_iter()
+        .chain(call.text(1))
+        .chain(call.text(2));
+    ask(&words.collect::<Vec<_>>(), done)
+}
+
+fn ask(words: &[&str], done: &'static str) -> Result<Then, Failure> {
+    let words: Vec<_> = ["dtxn"]
+        .iter()
+        .chain(words)
+        .map(|it| it.as_bytes())
+        .collect();
+    let request = kv::request(&words);
+    Ok(Then::wait(kv::PATIENCE, async move |mut cx| {
+        let reply = kv::ask(&mut cx, request).await?;
+        let text = String::from_utf8_lossy(&reply);
+        match (Replies::text(&reply), text.trim_end().split_at_checked(1)) {
+            (Some(value), _) => cx.say(format_args!("{}", String::from_utf8_lossy(value))),
+            (_, Some((":", id))) => cx.say(format_args!("{id}")),
+            (_, Some(("+", _))) => cx.say(format_args!("{done}")),
+            (_, Some(("-", error))) => {
+                return Err(error.split_once(' ').map_or(error, |it| it.1).into());
+            }
+            _ => return Err(kv::NO_KEY.into()),
+        }
+        Ok(())
+    }))
+}

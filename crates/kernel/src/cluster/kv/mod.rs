@@ -1,0 +1,239 @@
+//! The replicated data as a node serves it to its clients.
+//!
+//! Any node takes any command. A write goes to the leader (`writes`), comes back as an entry of the agreed log, is
+//! executed by every node, and answered by the one whose client waits. A read asks the leader how new this node's own
+//! data has to be (`reads`).
+//!
+//! Invariants: nothing is answered before it is on the disks of a majority; an entry that was sent twice is executed
+//! once (`origins`).
+
+mod absence;
+mod backup;
+mod clock;
+mod commands;
+mod credential;
+mod dtxn;
+mod founding;
+mod joining;
+mod kv;
+pub mod message;
+mod orders;
+mod origins;
+mod overview;
+mod reads;
+mod replica;
+mod running;
+mod server;
+mod shard_commands;
+mod sharding;
+pub mod shards;
+mod system;
+mod tracks;
+mod turn;
+mod watch;
+mod writes;
+
+pub use kv::request;
+pub use message::Label;
+pub use rayos_redis::state::system::{Condition, SystemError, SystemResult, Update};
+pub use replica::{ApplyError, Replica};
+pub use system::update;
+pub use turn::ENTRY;
+
+use alloc::boxed::Box;
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::net::SocketAddr;
+use credential::Credential;
+use joining::Check;
+use orders::{Order, Outcome};
+use rayos_base::codec::Unreadable;
+use rayos_base::crash_guard::CrashGuard;
+use rayos_base::failure::Failure;
+use rayos_base::fixed;
+use rayos_base::oneshot::Reply;
+use rayos_base::pause::PauseCursor;
+use rayos_base::prng::Prng;
+use rayos_base::span::Context;
+use rayos_base::time::Instant;
+use rayos_base::token::Token;
+use rayos_peer::CLUSTER_GUESTS_MAX;
+use rayos_raft::RoleView;
+use rayos_redis::clients::Clients;
+use rayos_redis::session::Node;
+use rayos_redis::sharding::ShardId;
+use rayos_redis::state::State;
+use rayos_tcp::ServicePorts;
+use rayos_wal::Lsn;
+use running::Running;
+use server::Server;
+use shards::Recovered;
+
+limits! {
+    /// Boots of nodes whose entries are known by their labels. The one that was silent longest makes room.
+    DATABASE_ORIGINS_MAX = 128;
+    /// Bytes of entries that wait for the log, for the time in which nobody leads.
+    DATABASE_WRITE_BYTES_MAX = 8 << 20;
+    /// Bytes of the followers' system entries that a leader holds while its log is busy: four of the longest.
+    DATABASE_FORWARDED_BYTES_MAX = 256 << 10;
+    /// Commands that wait for the leader, several for each console.
+    DATABASE_ORDERS_MAX = 8;
+    /// Entries of sampled requests whose way to the disks is recorded; others are missing in their traces.
+    DATABASE_TRACKS_MAX = 64;
+}
+
+pub struct Database {
+    facts: Facts,
+    stage: Stage,
+    /// With which this node joined the cluster, if not with its settings.
+    credential: Option<Credential>,
+    checks: fixed::Vec<Check, CLUSTER_GUESTS_MAX>,
+    /// The last record that was read from the log.
+    read_through: Lsn,
+    clients: Clients,
+    server: Server,
+    ports: ServicePorts,
+    is_listening: bool,
+    /// When this node's address is looked up again.
+    address_due: Instant,
+    is_leaving: bool,
+    /// The stopped replicas that the log has reported.
+    logged_stops: Vec<(ShardId, ApplyError)>,
+    pause_cursor: PauseCursor,
+    prng: Prng,
+}
+
+impl Database {
+    /// Executes a command as if a Redis client had sent it, and answers as it would be answered. It belongs to the
+    /// trace of its cause.
+    pub fn ask(
+        &mut self,
+        request: Vec<u8>,
+        cause: Option<Context>,
+        reply: Reply<Vec<u8>>,
+    ) -> Result<(), Failure> {
+        self.running_mut()?;
+        self.server.ask(request, cause, reply, &mut self.clients);
+        Ok(())
+    }
+
+    /// Says why there is no data, such as a missing disk.
+    pub fn check_data(&self) -> Result<(), Failure> {
+        self.running().map(drop)
+    }
+
+    pub const fn has_data(&self) -> bool {
+        matches!(self.stage, Stage::Running(_))
+    }
+
+    pub fn is_leader(&self) -> bool {
+        self.running().is_ok_and(Running::is_leader)
+    }
+
+    /// Has the leader do something, whoever that is.
+    fn order(&mut self, now: Instant, order: Order, reply: Reply<Outcome>) -> Result<(), Failure> {
+        Ok(self.running_mut()?.orders.add(now, order, reply)?)
+    }
+
+    /// Why it cannot be used, though there should be some.
+    pub fn problem(&self) -> Option<&'static str> {
+        let Running {
+            replica, sharding, ..
+        } = self.running().ok()?;
+        if replica.raft.view().role == RoleView::Removed {
+            return Some("this node was removed from the cluster; see raft status");
+        }
+        let is_stuck = !replica.raft.is_empty() && replica.raft.leader_node().is_none();
+        is_stuck
+            .then_some("too few nodes can reach each other; see cluster peers")
+            .or_else(|| sharding.shards.as_ref()?.problem())
+    }
+
+    /// The replicas on this node that apply no more entries, and why.
+    pub fn stopped_replicas(&self) -> impl Iterator<Item = (ShardId, ApplyError)> {
+        let running = match &self.stage {
+            Stage::Running(running) => Some(running),
+            _ => None,
+        };
+        let replicas = running.into_iter().flat_map(|it| it.replicas());
+        replicas.filter_map(|(shard, replica)| Some((shard, replica.error?)))
+    }
+
+    /// For what needs all data on this node.
+    fn check_unsplit(&self) -> Result<(), Failure> {
+        match self.running()?.replica.state.is_split() {
+            true => Err("not possible while the store is split; see shard resize".into()),
+            false => Ok(()),
+        }
+    }
+
+    fn running(&self) -> Result<&Running, Failure> {
+        match &self.stage {
+            Stage::Running(running) => Ok(running),
+            stage => Err(stage.reason()),
+        }
+    }
+
+    fn running_mut(&mut self) -> Result<&mut Running, Failure> {
+        match &mut self.stage {
+            Stage::Running(running) => Ok(running),
+            stage => Err(stage.reason()),
+        }
+    }
+}
+
+impl Stage {
+    fn reason(&self) -> Failure {
+        match self {
+            Self::Unreadable(error) => {
+                Failure::new(format_args!("the log cannot be read: {error}"))
+            }
+            _ => "there is no replicated data: no disk is formatted for RayOS, or its log is damaged; see storage format".into(),
+        }
+    }
+}
+
+enum Stage {
+    /// No disk is in use, or its log is being read.
+    Reading(Recovered),
+    Running(Box<Running>),
+    /// Its log means nothing to this kernel, which therefore leaves it as it is.
+    Unreadable(Unreadable),
+}
+
+/// What the sessions learn of this node.
+struct Facts {
+    now: Instant,
+    /// The store's clock, and this node's wall clock.
+    now_ms: u64,
+    wall_ms: Option<u64>,
+    crash_guard: &'static CrashGuard,
+    number: u8,
+    /// Of the store in the cluster's network.
+    address: Option<SocketAddr>,
+    /// It belongs to no cluster, and is the only one that has the data.
+    is_alone: bool,
+    founders: Option<u8>,
+    password: Option<Token>,
+    /// The reply to every connection, if the settings admit no client.
+    denial: Option<String>,
+    /// What was free when it began.
+    memory_bytes: u64,
+    replicas: u32,
+    quota: u64,
+}
+
+impl Facts {
+    fn node<'a>(&'a self, state: &'a State) -> Node<'a> {
+        Node {
+            state,
+            now: self.now,
+            now_ms: self.now_ms,
+            password: self.password.as_ref(),
+            number: self.number.into(),
+            port: server::REDIS_PORT,
+            replicas: self.replicas,
+            quota: self.quota,
+        }
+    }
+}

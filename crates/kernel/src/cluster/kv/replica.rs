@@ -1,0 +1,413 @@
+//! This node's copy of the data, and its part in the agreement on it.
+//!
+//! A replica stops at an entry that has crashed the kernel twice, but still votes and stores entries. An operator's
+//! decision to skip that entry is itself an entry, so every replica skips it, or stops if it has applied it already.
+
+use super::backup::Backup;
+
+use super::message::Label;
+use super::origins::Origins;
+use alloc::collections::BTreeSet;
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+use core::fmt;
+use rayos_base::codec::Unreadable;
+use rayos_base::crash_guard::CrashGuard;
+use rayos_base::failure::Failure;
+use rayos_base::time::{Duration, Instant};
+use rayos_raft::{Committed, Content, Index, Raft, Snapshot, SnapshotDraft, SnapshotReader};
+use rayos_redis::clients::Clients;
+use rayos_redis::entry::{self, BadEntry};
+use rayos_redis::sharding::Answer;
+use rayos_redis::state::{Executed, Restore, RestoreError, State};
+
+/// A step writes so much of a snapshot, so that clients hardly notice.
+const SNAPSHOT_STEP_BYTES: usize = 64 * 1024;
+/// Starts a skip entry, in the position of a label's version, so that older kernels stop there. An index follows.
+const SKIP: u8 = 2;
+/// If all replicas have stopped, one of them has to lead for long enough to take `raft skip`.
+const STEP_DOWN_PERIOD: Duration = Duration::from_secs(60);
+
+pub struct Replica {
+    pub raft: Raft,
+    pub state: State,
+    origins: Origins,
+    /// To operations that this node has executed as the leader.
+    pub answers: Vec<(Label, Answer)>,
+    /// A snapshot that is being written.
+    draft: Option<SnapshotDraft>,
+    /// A snapshot that goes into a file, too.
+    pub backup: Option<Backup>,
+    /// Why the replica has stopped applying committed entries.
+    pub error: Option<ApplyError>,
+    crash_guard: &'static CrashGuard,
+    /// The targets of skip entries that are committed but not yet applied, and how far the log was searched for them.
+    skips: BTreeSet<Index>,
+    scanned: Index,
+    step_down_at: Instant,
+}
+
+/// An entry of the log that this node cannot execute: it would differ from the others.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ApplyError {
+    Label(Unreadable),
+    Entry(BadEntry),
+    Snapshot(RestoreError),
+    EntryCrashed(Index),
+    SnapshotCrashed(Index),
+    /// It has applied an entry that the others skip.
+    Diverged(Index),
+}
+
+/// What was agreed on, as the clients of this node see it.
+pub enum Step {
+    Executed(Executed),
+    Nothing,
+}
+
+impl Replica {
+    pub fn new(raft: Raft, crash_guard: &'static CrashGuard) -> Self {
+        Self {
+            raft,
+            state: State::default(),
+            origins: Origins::default(),
+            draft: None,
+            answers: Vec::new(),
+            backup: None,
+            error: None,
+            crash_guard,
+            skips: BTreeSet::new(),
+            scanned: 0,
+            step_down_at: Instant::ZERO,
+        }
+    }
+
+    pub fn is_leader(&self) -> bool {
+        self.raft.leader_node() == Some(self.raft.me().node)
+    }
+
+    /// Executes the next thing that was agreed on. `replies` finds the buffer of the client that waits for it.
+    pub fn apply<'a>(
+        &mut self,
+        clients: &mut Clients,
+        replies: impl FnOnce(&Label) -> Option<&'a mut Vec<u8>>,
+    ) -> Option<Step> {
+        self.scan_for_skips();
+        if self.error.is_some() {
+            return None;
+        }
+        let committed = self.raft.next_committed()?;
+        let (guard, index) = (self.crash_guard, self.raft.applied());
+        // Indexes repeat in other shards and after a disk is replaced; the member identity does not.
+        let id = self.raft.me().identity.reverse_bits() ^ index;
+        let step = match committed {
+            Committed::Entry(_, Content::Data(data)) => match skip_target(&data) {
+                Some(target) if self.skips.remove(&target) => Ok(Step::Nothing),
+                Some(target) => Err(ApplyError::Diverged(target)),
+                None if self.skips.contains(&index) => self.discard(&data),
+                None => guard
+                    .run(id, &data, || self.execute(&data, clients, replies))
+                    .unwrap_or_else(|| {
+                        self.discard(&data)
+                            .and(Err(ApplyError::EntryCrashed(index)))
+                    }),
+            },
+            Committed::Entry(..) => Ok(Step::Nothing),
+            Committed::Snapshot(snapshot) => guard
+                .run(!id, &[], || self.restore(&snapshot))
+                .unwrap_or(Err(ApplyError::SnapshotCrashed(index))),
+        };
+        step.map_err(|error| self.error = Some(error)).ok()
+    }
+
+    /// Looks ahead for skip entries, and resumes if one names the entry at which this replica has stopped.
+    fn scan_for_skips(&mut self) {
+        let applied = self.raft.applied();
+        self.scanned = self.scanned.max(applied);
+        while let Some(content) = self.raft.peek_committed(self.scanned + 1) {
+            self.scanned += 1;
+            if let Content::Data(data) = content
+                && let Some(target) = skip_target(data)
+            {
+                let resumed = self
+                    .error
+                    .take_if(|it| *it == ApplyError::EntryCrashed(target));
+                if resumed.is_some() || target > applied {
+                    self.skips.insert(target);
+                }
+            }
+        }
+    }
+
+    /// Skips an entry and records its label, so that retransmitted copies are not executed either.
+    fn discard(&mut self, data: &[u8]) -> Result<Step, ApplyError> {
+        let (label, entry) = Label::split(data).map_err(ApplyError::Label)?;
+        if self.origins.enter(&label) {
+            self.state.skip(entry);
+        }
+        Ok(Step::Nothing)
+    }
+
+    /// Proposes that all replicas skip the entry at which this one has stopped.
+    pub fn propose_skip(&mut self, index: Index) -> Result<(), Failure> {
+        self.scan_for_skips();
+        if self.error != Some(ApplyError::EntryCrashed(index)) {
+            return Err("this node has not stopped at that entry; see status".into());
+        }
+        // An uncommitted entry might be the same proposal.
+        let view = self.raft.view();
+        if view.commit < view.last.index {
+            return Err("earlier entries are not committed yet; try again".into());
+        }
+        let entry = [&[SKIP][..], &index.to_le_bytes()].concat();
+        self.raft.propose(entry.into())?;
+        Ok(())
+    }
+
+    /// A stopped leader serves nobody. Leadership goes round the voters in order, so it reaches any healthy one.
+    pub fn step_down_if_stopped(&mut self, now: Instant) {
+        if self.error.is_none() || now < self.step_down_at || !self.is_leader() {
+            return;
+        }
+        let raft = &mut self.raft;
+        let mut voters: Vec<_> = raft.members().voters().map(|it| it.node).collect();
+        voters.sort_unstable_by_key(|node| node.0.wrapping_sub(raft.me().node.0));
+        if voters
+            .iter()
+            .any(|to| raft.hand_over(now, Some(*to)).is_ok())
+        {
+            self.step_down_at = now + STEP_DOWN_PERIOD;
+        }
+    }
+
+    fn execute<'a>(
+        &mut self,
+        data: &[u8],
+        clients: &mut Clients,
+        replies: impl FnOnce(&Label) -> Option<&'a mut Vec<u8>>,
+    ) -> Result<Step, ApplyError> {
+        let (label, entry) = Label::split(data).map_err(ApplyError::Label)?;
+        let is_new = self.origins.enter(&label);
+        if entry::is_operation(entry) {
+            let is_leader = self.is_leader();
+            let answer = match is_new {
+                true => self
+                    .state
+                    .operate(entry, clients, is_leader)
+                    .map_err(ApplyError::Entry)?,
+                false => Answer::Repeated,
+            };
+            self.answers.extend(is_leader.then_some((label, answer)));
+            return Ok(Step::Nothing);
+        }
+        if !is_new {
+            return Ok(Step::Nothing);
+        }
+        let executed = self.state.apply(entry, clients, replies(&label));
+        let executed = executed.map_err(ApplyError::Entry)?;
+        Ok(Step::Executed(executed))
+    }
+
+    fn restore(&mut self, snapshot: &Arc<Snapshot>) -> Result<Step, ApplyError> {
+        let mut reader = SnapshotReader::new(snapshot.clone());
+        let origins = take_origins(&mut reader);
+        let origins = origins.ok_or(ApplyError::Snapshot(RestoreError::Incomplete))?;
+        self.origins = Origins::parse(&origins).map_err(ApplyError::Label)?;
+        let mut restore = Restore::default();
+        while let data @ [_, ..] = reader.next() {
+            restore.push(data).map_err(ApplyError::Snapshot)?;
+            reader.advance(data.len());
+        }
+        self.state = restore.finish().map_err(ApplyError::Snapshot)?;
+        self.draft = None;
+        self.skips.clear();
+        self.scanned = snapshot.at.index;
+        Ok(Step::Nothing)
+    }
+
+    /// Writes a snapshot when one is due, or when the log on the disk needs room.
+    pub fn mind_snapshot(&mut self, now: Instant, needs_room: bool) {
+        let is_due = self.wants_backup() || self.raft.wants_snapshot() || needs_room;
+        if self.draft.is_none() && is_due {
+            self.begin_snapshot(now);
+        }
+        self.write_snapshot();
+    }
+
+    fn begin_snapshot(&mut self, now: Instant) {
+        let latest = self.raft.view().snapshot.map_or(0, |it| it.at.index);
+        // A snapshot must not cover an entry that failed, or a skipped one whose skip entry is not applied yet.
+        let is_incomplete = self.error.is_some() || !self.skips.is_empty();
+        if is_incomplete || self.raft.applied() == latest || self.raft.is_saving() {
+            return;
+        }
+        // The log cannot wait for a slow file.
+        let bytes = self.state.bytes();
+        self.backup
+            .take_if(|backup| !backup.leaves_room(&self.raft, bytes));
+        let mut origins = Vec::new();
+        self.origins.emit(&mut origins);
+        let length = (origins.len() as u32).to_le_bytes();
+        let draft = self.raft.draft_snapshot(now);
+        self.draft = draft.and_then(|mut draft| {
+            let written = draft.write(&length).and_then(|()| draft.write(&origins));
+            written.is_ok().then_some(draft)
+        });
+        if self.draft.is_some() {
+            self.state.begin_snapshot();
+        }
+    }
+
+    fn write_snapshot(&mut self) {
+        let Some(mut draft) = self.draft.take() else {
+            return;
+        };
+        match self.state.next_snapshot_piece(SNAPSHOT_STEP_BYTES) {
+            None => self.raft.save_snapshot(draft),
+            // One that becomes too long is given up; the quota keeps that from happening.
+            Some(piece) => self.draft = draft.write(&piece).is_ok().then_some(draft),
+        }
+    }
+
+    /// Does a snapshot wait for more steps?
+    pub const fn is_writing(&self) -> bool {
+        self.draft.is_some()
+    }
+
+    pub fn next_deadline(&self, now: Instant) -> Option<Instant> {
+        let is_alone = self.is_leader() && self.raft.peers().next().is_none();
+        let is_wanted = self.backup.as_ref().is_some_and(Backup::is_waiting);
+        let has_backlog = self.error.is_none() && self.raft.has_unapplied();
+        match self.is_writing() || is_wanted || has_backlog {
+            true => Some(now),
+            // Nobody waits for a sign of life.
+            false if is_alone => None,
+            false => Some(self.raft.next_deadline()),
+        }
+    }
+}
+
+fn skip_target(data: &[u8]) -> Option<Index> {
+    let index = data.strip_prefix(&[SKIP])?.try_into().ok()?;
+    Some(Index::from_le_bytes(index))
+}
+
+/// Reads what stands in front of the data.
+pub fn take_origins(reader: &mut SnapshotReader) -> Option<Vec<u8>> {
+    let length = reader.take(4)?;
+    let length = length
+        .iter()
+        .rev()
+        .fold(0, |sum, byte| sum << 8 | usize::from(*byte));
+    reader.take(length)
+}
+
+impl fmt::Display for ApplyError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Label(error) => write!(f, "an entry cannot be read: {error}"),
+            Self::Entry(error) => write!(f, "an entry cannot be executed: {error}"),
+            Self::Snapshot(error) => write!(f, "a snapshot cannot be read: {error}"),
+            Self::EntryCrashed(index) => write!(
+                f,
+                "entry {index} crashed this node twice; reboot to retry, or see raft skip"
+            ),
+            Self::SnapshotCrashed(index) => write!(
+                f,
+                "snapshot {index} crashed this node twice; reboot with more memory or a newer kernel"
+            ),
+            Self::Diverged(index) => write!(
+                f,
+                "this node applied entry {index}, which the others skip; reboot it"
+            ),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rayos_base::time::Duration;
+    use rayos_raft::{NodeId, Recovery, Settings, Start};
+    use rayos_redis::resp::Protocol;
+    use rayos_redis::sharding::{Blob, Operation, TransactionId, Work};
+    use rayos_wal::LogModel;
+
+    /// A lone node whose log has this entry.
+    fn with_entry(entry: &[u8]) -> Replica {
+        let mut log = LogModel::default();
+        let start = Start {
+            node: NodeId(1),
+            new_identity: 1,
+            seed: 1,
+            settings: Settings::default(),
+        };
+        let raft = Raft::new(Recovery::default(), start, Instant::ZERO, log.durable());
+        let mut raft = raft.expect("the log is empty");
+        raft.found(&[raft.me()]).expect("the log is empty");
+        for millis in 0..20 {
+            raft.step(Instant::ZERO + Duration::from_millis(millis), log.durable());
+            if millis == 10 {
+                raft.propose(entry.into()).expect("it leads");
+            }
+            raft.persist(&mut |record| Some(log.append(record)));
+            log.flush(log.last_lsn());
+        }
+        static CRASH_GUARD: CrashGuard = CrashGuard::new(None);
+        Replica::new(raft, &CRASH_GUARD)
+    }
+
+    #[test]
+    fn skipping_the_commit_of_a_transaction_releases_its_locks() {
+        let mut replica = with_entry(&[9]);
+        let mut delete = entry::Draft::new(Protocol::Resp2, 0);
+        delete.push_words(&[b"DEL", b"k"]);
+        let is_locked =
+            |state: &State| !state.admits(&entry::Entry::parse(delete.bytes()).unwrap());
+        let id = TransactionId {
+            node: 1,
+            boot: 1,
+            number: 1,
+        };
+        let work = Work {
+            entry: Blob(delete.bytes().into()),
+            ..Work::default()
+        };
+        let prepare = Operation::Prepare {
+            id,
+            primary: 1,
+            work,
+            wants_items: false,
+        };
+        replica
+            .state
+            .operate(&prepare.to_entry(), &mut Clients::default(), false)
+            .unwrap();
+        assert!(is_locked(&replica.state));
+
+        let label = Label {
+            origin: replica.raft.me(),
+            number: 1,
+            floor: 0,
+        };
+        let finish = Operation::Finish {
+            id,
+            is_committed: true,
+        };
+        let mut data = Vec::new();
+        label.emit(&mut data);
+        data.extend(finish.to_entry());
+        assert!(replica.discard(&data).is_ok());
+        assert!(!is_locked(&replica.state));
+    }
+
+    #[test]
+    fn an_entry_of_a_newer_version_ends_up_in_no_snapshot() {
+        let mut replica = with_entry(&[9]);
+        while replica.apply(&mut Clients::default(), |_| None).is_some() {}
+        let newer = ApplyError::Label(Unreadable::Newer(9));
+        assert_eq!(replica.error, Some(newer));
+        replica.begin_snapshot(Instant::ZERO);
+        assert!(!replica.is_writing());
+    }
+}

@@ -1,0 +1,274 @@
+//! `shard`: split the store, and see where its keys are.
+
+use super::Database;
+use super::shards::{SHARDS_MAX, ShardOrder, Shards};
+use crate::storage::Storage;
+use crate::subsystem::*;
+use alloc::format;
+use alloc::vec::Vec;
+use rayos_base::report::{Report, Value};
+use rayos_base::time::Duration;
+use rayos_redis::sharding::{BLOCK_SLOTS, FIRST, ShardId, slot_of};
+
+const fn number(name: &'static str, least: u64, most: u64) -> Argument {
+    required(name, Word::Number { least, most })
+}
+
+const SHARD: Argument = number("SHARD", 0, ShardId::MAX as u64);
+/// A change goes on without the command that waits for it.
+const LIMIT: Duration = Duration::from_secs(120);
+
+pub const ROWS: Rows = &[command(
+    Group::Cluster,
+    "shard",
+    "spread the store over several Raft groups",
+    "",
+    &[
+        action(
+            "list",
+            "list the shards with their nodes, size and load",
+            &[],
+            LOOK,
+            look(list),
+        ),
+        action(
+            "nodes",
+            "show each node's replicas and free room",
+            &[],
+            LOOK,
+            look(nodes),
+        ),
+        action(
+            "status",
+            "show settings, the running transfer and counters",
+            &[],
+            LOOK,
+            look(status),
+        ),
+        action(
+            "find",
+            "show the slot and the shard of a key",
+            &[required("KEY", Word::Text)],
+            LOOK,
+            look(find),
+        ),
+        action(
+            "resize",
+            "spread the keys evenly over this many shards",
+            &[number("COUNT", 1, SHARDS_MAX as u64)],
+            ADMINISTER,
+            change(|call, _, _| order(ShardOrder::Resize(at(call, 0) as usize))),
+        ),
+        action(
+            "split",
+            "move half of a shard's slots to a new shard",
+            &[SHARD],
+            ADMINISTER,
+            change(|call, _, _| order(ShardOrder::Split(at(call, 0)))),
+        ),
+        action(
+            "merge",
+            "move all slots of a shard to another one",
+            &[SHARD, number("INTO", 0, ShardId::MAX as u64)],
+            ADMINISTER,
+            change(|call, _, _| {
+                order(ShardOrder::Merge {
+                    shard: at(call, 0),
+                    into: at(call, 1),
+                })
+            }),
+        ),
+        action(
+            "move",
+            "move a replica from one node to another",
+            &[SHARD, number("FROM", 1, 254), number("TO", 1, 254)],
+            ADMINISTER,
+            change(|call, _, _| {
+                order(ShardOrder::Move {
+                    shard: at(call, 0),
+                    from: at(call, 1) as u8,
+                    to: at(call, 2) as u8,
+                })
+            }),
+        ),
+        action(
+            "balance",
+            "split, merge and move by load, for RATE requests/s per shard; 0 turns it off",
+            &[number("RATE", 0, 100_000_000)],
+            ADMINISTER,
+            change(|call, _, _| {
+                order(ShardOrder::Balance(call.number(0).filter(|rate| *rate > 0)))
+            }),
+        ),
+        action(
+            "redirect",
+            "answer clients with MOVED instead of forwarding their commands",
+            &[required("STATE", Word::Keyword(&["on", "off"]))],
+            ADMINISTER,
+            change(|call, _, _| order(ShardOrder::Redirect(call.text(0) == Some("on")))),
+        ),
+    ],
+)];
+
+fn at(call: &Call<'_>, index: usize) -> u32 {
+    call.number(index).unwrap_or_default() as u32
+}
+
+pub fn shards(around: &Around) -> Option<&Shards> {
+    around
+        .get::<Database>()
+        .running()
+        .ok()?
+        .sharding
+        .shards
+        .as_deref()
+}
+
+fn known(number: Option<u64>) -> Value<'static> {
+    number.map_or(Value::Unknown, Value::from)
+}
+
+fn unsplit(report: &mut Report) -> Result<(), Failure> {
+    report
+        .text("")
+        .line("the store is not split; see shard resize");
+    Ok(())
+}
+
+fn list(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
+    let Some(hub) = shards(around).map(Shards::view) else {
+        return unsplit(report);
+    };
+    let mut table = report.table(
+        "shards",
+        &[
+            "shard",
+            "slots",
+            "nodes",
+            "leader",
+            "keys",
+            "data_bytes",
+            "load",
+        ],
+    );
+    for (&shard, placement) in &hub.directory.shards {
+        let blocks = hub
+            .directory
+            .owners
+            .iter()
+            .filter(|it| **it == shard)
+            .count();
+        let nodes = placement.seats.iter().map(|seat| {
+            format!(
+                "{}{}",
+                seat.node,
+                if seat.is_leaving { " (leaving)" } else { "" }
+            )
+        });
+        let (nodes, status) = (nodes.collect::<Vec<_>>().join(", "), hub.status(shard));
+        table.row(&[
+            shard.into(),
+            ((blocks * BLOCK_SLOTS) as u64).into(),
+            if shard == FIRST { "all" } else { &nodes }.into(),
+            known(hub.leader(shard).map(u64::from)),
+            known(status.map(|it| it.keys)),
+            known(status.map(|it| it.bytes)),
+            known(status.map(|it| it.rate)),
+        ]);
+    }
+    Ok(())
+}
+
+fn nodes(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
+    let Some(hub) = shards(around).map(Shards::view) else {
+        return unsplit(report);
+    };
+    let mut table = report.table(
+        "nodes",
+        &["node", "replicas", "limit", "leads", "free_bytes"],
+    );
+    for node in hub.nodes() {
+        let (replicas, said) = (
+            hub.directory.shards.values().filter(|it| it.is_on(node)),
+            hub.report(node),
+        );
+        table.row(&[
+            node.into(),
+            (replicas.count() as u64).into(),
+            known(said.map(|it| it.replicas_max.min(SHARDS_MAX) as u64)),
+            known(said.map(|it| it.led.len() as u64)),
+            known(said.map(|it| it.room)),
+        ]);
+    }
+    Ok(())
+}
+
+fn status(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
+    let Some(hub) = shards(around).map(Shards::view) else {
+        return unsplit(report);
+    };
+    let directory = &hub.directory;
+    let moving = directory
+        .owners
+        .iter()
+        .zip(&directory.goal)
+        .filter(|(now, goal)| now != goal);
+    let mut fields = report.fields("shards");
+    fields
+        .value(
+            "balance",
+            directory.split_rate.map_or("off".into(), Value::from),
+        )
+        .text("redirect", if directory.redirects { "on" } else { "off" })
+        .count("slots_to_move", (moving.count() * BLOCK_SLOTS) as u64);
+    if let Some(transfer) = directory.transfer {
+        fields
+            .value("moving_from", transfer.from)
+            .value("moving_to", transfer.to);
+    }
+    report.fields("this node").counters(&hub.counters);
+    Ok(())
+}
+
+fn find(call: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
+    let key = call.text(0).unwrap_or_default().as_bytes();
+    let shard = shards(around).map_or(FIRST, |it| it.view().directory.owner(key));
+    report
+        .fields("key")
+        .value("slot", slot_of(key) as u64)
+        .value("shard", shard);
+    Ok(())
+}
+
+fn order(order: ShardOrder) -> Result<Then, Failure> {
+    Ok(Then::wait(
+        LIMIT.plus(Duration::from_secs(1)),
+        async move |mut cx| {
+            let until = cx.with(|around, _| around.now() + LIMIT);
+            cx.until(|around| !around.get::<Storage>().is_preparing())
+                .await;
+            let outcome = cx.ask(|around, reply| {
+                around
+                    .get_mut::<Database>()
+                    .running_mut()
+                    .map(|it| it.sharding.order(order, reply))
+            });
+            outcome.await??;
+            let is_setting = matches!(order, ShardOrder::Balance(_) | ShardOrder::Redirect(_));
+            let is_done = |around: &Around| {
+                is_setting || shards(around).is_some_and(|it| it.view().directory.is_settled())
+            };
+            // Each of these waits ends after some seconds.
+            while cx.with(|around, _| !is_done(around) && around.now() < until) {
+                cx.until(is_done).await;
+            }
+            if !cx.with(|around, _| is_done(around)) {
+                return Err(
+                    "not finished yet, the change goes on; see shard status and shard nodes".into(),
+                );
+            }
+            cx.say(format_args!("done"));
+            Ok(())
+        },
+    ))
+}

@@ -1,0 +1,434 @@
+//! What the tasks of a node share, and how they call the leaders of shards.
+//!
+//! A call is sent again, with the same label, when another node leads or no answer comes.
+//! Invariant: a shard executes a call at most once.
+
+use super::post::{PART_BYTES, Post};
+use super::transactions::Transactions;
+use super::{Counters, Label, Message, NodeReport, Outcome, Setup, ShardReport};
+use alloc::boxed::Box;
+use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::rc::Rc;
+use alloc::vec::Vec;
+use core::cell::{Ref, RefCell, RefMut};
+use core::future::poll_fn;
+use core::task::Poll;
+use rayos_base::prng::Prng;
+use rayos_base::time::{Duration, Instant};
+use rayos_raft::Member;
+use rayos_redis::session::Failure;
+use rayos_redis::sharding::{Answer, Blob, Directory, Operation, ShardId};
+
+/// For one call, and for a client's request with all its attempts.
+pub const PATIENCE: Duration = Duration::from_secs(3);
+const RESEND: Duration = Duration::from_millis(700);
+/// What a node has reported counts this long.
+const FRESH: Duration = Duration::from_millis(1500);
+
+pub struct Hub {
+    pub directory: Rc<Directory>,
+    pub counters: Counters,
+    pub(super) setup: Setup,
+    pub(super) now: Instant,
+    pub(super) prng: Prng,
+    /// The number of this boot, and the version that the directory had then.
+    pub(super) welcome: Option<(u64, u64)>,
+    /// The nodes of the cluster.
+    pub(super) members: Vec<Member>,
+    pub(super) reports: BTreeMap<u8, (Instant, NodeReport)>,
+    /// When the directory or the planner's node last changed.
+    pub(super) changed: Instant,
+    pub(super) plans_since: Option<Instant>,
+    pub(super) transactions: Transactions,
+    pub(super) outcomes: VecDeque<Outcome>,
+    pub(super) held_bytes: usize,
+    /// The task that is running, and those that can go on.
+    pub(super) task: u64,
+    pub(super) ready: Vec<u64>,
+    timers: BTreeSet<(Instant, u64)>,
+    /// Term, node, and when that was last confirmed.
+    leaders: BTreeMap<ShardId, (u64, u8, Instant)>,
+    origin: Member,
+    calls: BTreeMap<CallId, Call>,
+    newest_call: u64,
+    /// Calls that may have to be sent or given up.
+    due: Vec<CallId>,
+}
+
+type CallId = (ShardId, u64);
+/// The node that has answered, the length of its answer, and a part of it.
+type Received = (u8, usize, Vec<u8>);
+
+struct Call {
+    task: u64,
+    question: Question,
+    until: Instant,
+    /// In which term, and when.
+    sent: Option<(u64, Instant)>,
+    result: Option<Result<Received, Failure>>,
+}
+
+enum Question {
+    Operation { is_read: bool, entry: Vec<u8> },
+    More { node: u8, of: u64, offset: usize },
+}
+
+impl Hub {
+    pub fn report(&self, node: u8) -> Option<&NodeReport> {
+        let (at, report) = self.reports.get(&node)?;
+        (self.now < *at + FRESH).then_some(report)
+    }
+
+    pub fn leader(&self, shard: ShardId) -> Option<u8> {
+        let (_, node, at) = self.leaders.get(&shard)?;
+        (self.now < *at + FRESH).then_some(*node)
+    }
+
+    /// What its leader has reported.
+    pub fn status(&self, shard: ShardId) -> Option<&ShardReport> {
+        self.report(self.leader(shard)?)?
+            .led
+            .iter()
+            .find(|it| it.shard == shard)
+    }
+
+    /// Says whether the leader is new.
+    pub(super) fn on_leader(&mut self, shard: ShardId, node: u8, term: u64) -> bool {
+        let known = self.leaders.entry(shard).or_insert((0, 0, self.now));
+        let is_new = term > known.0;
+        if term >= known.0 {
+            *known = (term, node, self.now);
+        }
+        if is_new {
+            self.review_calls();
+        }
+        is_new
+    }
+
+    pub(super) fn on_report(&mut self, node: u8, report: NodeReport) {
+        for led in &report.led {
+            self.on_leader(led.shard, node, led.term);
+        }
+        self.reports.insert(node, (self.now, report));
+    }
+
+    pub(super) fn on_answer(&mut self, origin: u64, id: CallId, received: Received) {
+        if let Some(call) = self
+            .calls
+            .get_mut(&id)
+            .filter(|_| origin == self.origin.identity)
+        {
+            call.result.get_or_insert(Ok(received));
+            self.ready.push(call.task);
+        }
+    }
+
+    /// Counts memory of a request or a long answer. The last one may exceed the limit, so any size can pass.
+    pub(super) const fn maybe_hold(&mut self, bytes: usize) -> bool {
+        let has_room = self.held_bytes < self.setup.buffer_bytes;
+        self.held_bytes += if has_room { bytes } else { 0 };
+        has_room
+    }
+
+    pub(super) fn review_calls(&mut self) {
+        self.due = self.calls.keys().copied().collect();
+        self.leaders
+            .retain(|shard, _| !self.directory.is_gone(*shard));
+    }
+
+    pub(super) fn send_calls(&mut self, post: &mut Post) {
+        for (shard, number) in core::mem::take(&mut self.due) {
+            let floor = self
+                .calls
+                .range((shard, 0)..)
+                .next()
+                .map_or(0, |(id, _)| id.1);
+            let lead = self
+                .leader(shard)
+                .zip(self.leaders.get(&shard).map(|it| it.0));
+            let Some(call) = self
+                .calls
+                .get_mut(&(shard, number))
+                .filter(|it| it.result.is_none())
+            else {
+                continue;
+            };
+            let is_gone = self.directory.is_gone(shard);
+            if is_gone || self.now >= call.until {
+                call.result = Some(Err(match call.question {
+                    Question::Operation { is_read: false, .. } if call.sent.is_some() => {
+                        Failure::Unknown
+                    }
+                    _ if is_gone => Failure::Busy,
+                    _ => Failure::NoLeader,
+                }));
+                self.ready.push(call.task);
+            } else if let Some((leader, term)) = lead
+                && call
+                    .sent
+                    .is_none_or(|(then, at)| then != term || self.now >= at + RESEND)
+            {
+                call.sent = Some((term, self.now));
+                let mut label = Blob(Vec::with_capacity(128));
+                Label {
+                    origin: self.origin,
+                    number,
+                    floor,
+                }
+                .emit(&mut label.0);
+                match call.question {
+                    Question::Operation { is_read, ref entry } => {
+                        label.0.extend_from_slice(entry);
+                        post.send(
+                            leader,
+                            Message::Call {
+                                shard,
+                                is_read,
+                                entry: label,
+                            },
+                        );
+                    }
+                    Question::More { node, of, offset } => post.send(
+                        node,
+                        Message::More {
+                            shard,
+                            label,
+                            of,
+                            offset,
+                        },
+                    ),
+                }
+            }
+        }
+    }
+
+    pub(super) fn take_ready(&mut self) -> Vec<u64> {
+        while self.timers.first().is_some_and(|(at, _)| *at <= self.now) {
+            self.ready
+                .extend(self.timers.pop_first().map(|(_, task)| task));
+        }
+        core::mem::take(&mut self.ready)
+    }
+
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
+        match self.ready.is_empty() && self.outcomes.is_empty() {
+            true => self.timers.first().map(|(at, _)| *at),
+            false => Some(self.now),
+        }
+    }
+}
+
+/// A task's handle on the hub. Tasks are never cancelled.
+#[derive(Clone)]
+pub struct Link(Rc<RefCell<Hub>>);
+
+impl Link {
+    pub fn new(setup: Setup, mut prng: Prng) -> Self {
+        Self(Rc::new(RefCell::new(Hub {
+            directory: Rc::default(),
+            counters: Counters::default(),
+            setup,
+            now: Instant::ZERO,
+            origin: Member {
+                identity: prng.next_u64(),
+                ..setup.me
+            },
+            prng,
+            welcome: None,
+            members: Vec::new(),
+            reports: BTreeMap::new(),
+            changed: Instant::ZERO,
+            plans_since: None,
+            transactions: Transactions::default(),
+            outcomes: VecDeque::new(),
+            held_bytes: 0,
+            task: 0,
+            ready: Vec::new(),
+            timers: BTreeSet::new(),
+            leaders: BTreeMap::new(),
+            calls: BTreeMap::new(),
+            newest_call: 0,
+            due: Vec::new(),
+        })))
+    }
+
+    pub fn hub(&self) -> RefMut<'_, Hub> {
+        self.0.borrow_mut()
+    }
+
+    pub fn view(&self) -> Ref<'_, Hub> {
+        self.0.borrow()
+    }
+
+    pub fn now(&self) -> Instant {
+        self.view().now
+    }
+
+    pub fn directory(&self) -> Rc<Directory> {
+        self.view().directory.clone()
+    }
+
+    pub fn random(&self) -> u64 {
+        self.hub().prng.next_u64()
+    }
+
+    /// Waits before the next attempt of what began at `since`, or fails if that is too long ago.
+    pub async fn back_off(&self, since: Instant) -> Result<(), Failure> {
+        let waited = self.now().since(since);
+        if waited >= PATIENCE {
+            return Err(Failure::Busy);
+        }
+        let micros = 200 + self.random() % waited.as_micros().clamp(1000, 30_000);
+        let timer = (self.now() + Duration::from_micros(micros), self.view().task);
+        self.hub().counters.retries += 1;
+        self.hub().timers.insert(timer);
+        poll_fn(|_| {
+            if self.now() >= timer.0 {
+                Poll::Ready(Ok(()))
+            } else {
+                Poll::Pending
+            }
+        })
+        .await
+    }
+
+    /// Has a shard execute an operation. After any failure but `Unknown`, it has changed nothing.
+    pub fn call(
+        &self,
+        shard: ShardId,
+        operation: &Operation,
+    ) -> impl Future<Output = Result<Answer, Failure>> + use<'_> {
+        let (is_read, entry) = (operation.is_read(), operation.to_entry());
+        Box::pin(async move {
+            if entry.len() <= PART_BYTES {
+                return self.call_once(shard, is_read, entry).await;
+            }
+            let (name, mut offset) = (self.random(), 0);
+            loop {
+                let end = entry.len().min(offset + PART_BYTES);
+                let (bytes, is_last) = (Blob(entry[offset..end].into()), end == entry.len());
+                let part = Operation::Part {
+                    name,
+                    offset,
+                    bytes,
+                    is_last,
+                }
+                .to_entry();
+                match self.call_once(shard, false, part).await {
+                    // If the part has not arrived, the next one is refused.
+                    Ok(Answer::Done) | Err(Failure::Unknown) if !is_last => offset = end,
+                    result => return result,
+                }
+            }
+        })
+    }
+
+    /// Calls again while keys are locked.
+    pub async fn insist(
+        &self,
+        shard: ShardId,
+        operation: &Operation,
+        since: Instant,
+    ) -> Result<Answer, Failure> {
+        loop {
+            match self.call(shard, operation).await? {
+                Answer::Busy => self.back_off(since).await?,
+                answer => return Ok(answer),
+            }
+        }
+    }
+
+    /// Calls several shards at the same time.
+    pub async fn call_all(
+        &self,
+        shards: &[ShardId],
+        operation: &dyn Fn(ShardId) -> Operation,
+    ) -> Vec<Result<Answer, Failure>> {
+        let mut calls: Vec<_> = shards
+            .iter()
+            .map(|it| (Box::pin(self.call(*it, &operation(*it))), None))
+            .collect();
+        poll_fn(|context| {
+            for (call, result) in calls.iter_mut().filter(|it| it.1.is_none()) {
+                if let Poll::Ready(answer) = call.as_mut().poll(context) {
+                    *result = Some(answer);
+                }
+            }
+            match calls.iter().all(|it| it.1.is_some()) {
+                true => Poll::Ready(calls.drain(..).filter_map(|it| it.1).collect()),
+                false => Poll::Pending,
+            }
+        })
+        .await
+    }
+
+    async fn call_once(
+        &self,
+        shard: ShardId,
+        is_read: bool,
+        entry: Vec<u8>,
+    ) -> Result<Answer, Failure> {
+        let (since, of) = (self.now(), self.view().newest_call + 1);
+        let (node, total, mut bytes) = match self
+            .exchange(shard, Question::Operation { is_read, entry })
+            .await
+        {
+            Err(Failure::Busy) => return Ok(Answer::Moved),
+            result => result?,
+        };
+        // The leader may have answered a repeated read twice, with different data.
+        let may_differ = is_read && self.now() >= since + RESEND;
+        if bytes.len() < total && !may_differ && self.hub().maybe_hold(total) {
+            while bytes.len() < total {
+                match self
+                    .exchange(
+                        shard,
+                        Question::More {
+                            node,
+                            of,
+                            offset: bytes.len(),
+                        },
+                    )
+                    .await
+                {
+                    Ok((_, length, more)) if length == total => bytes.extend(more),
+                    _ => break,
+                }
+            }
+            self.hub().held_bytes -= total;
+        }
+        match postcard::from_bytes(&bytes) {
+            Err(_) if is_read => Ok(Answer::Busy),
+            Ok(Answer::Repeated) | Err(_) => Err(Failure::Unknown),
+            Ok(answer) => Ok(answer),
+        }
+    }
+
+    fn exchange(
+        &self,
+        shard: ShardId,
+        question: Question,
+    ) -> impl Future<Output = Result<Received, Failure>> {
+        let hub = &mut *self.hub();
+        hub.newest_call += 1;
+        let id = (shard, hub.newest_call);
+        hub.calls.insert(
+            id,
+            Call {
+                task: hub.task,
+                question,
+                until: hub.now + PATIENCE,
+                sent: None,
+                result: None,
+            },
+        );
+        hub.due.push(id);
+        poll_fn(move |_| {
+            let calls = &mut self.hub().calls;
+            let result = calls.get_mut(&id).and_then(|call| call.result.take());
+            result
+                .inspect(|_| drop(calls.remove(&id)))
+                .map_or(Poll::Pending, Poll::Ready)
+        })
+    }
+}

@@ -1,0 +1,496 @@
+//! The store in several Raft groups, and transactions across them.
+//!
+//! `Shards` is one node, without I/O. It has two halves that talk only by messages. One keeps this node's replicas
+//! (`group`) in one log (`journal`). The other runs tasks that call the leaders of shards (`hub`): clients' requests
+//! (`router`), two-phase commit (`commit`), and changes of the directory (`planner`).
+//!
+//! The first shard's replica belongs to the caller, who steps it as in a store that is not split.
+//! Invariant: replicas start only when the directory is known to be newer than this boot. So a deleted replica, whose
+//! votes are forgotten, never comes back.
+
+mod commit;
+mod group;
+mod hub;
+mod interactive;
+mod journal;
+mod message;
+mod placement;
+mod planner;
+mod post;
+mod router;
+mod topology;
+mod transactions;
+mod upkeep;
+
+pub use hub::Hub;
+pub use journal::{Recovered, SharedLog};
+pub use message::{Message, NodeReport, ShardReport};
+pub use placement::{ShardError, ShardOrder};
+pub use transactions::{Isolation, Summary};
+
+use super::message::Label;
+use super::replica::Replica;
+use alloc::boxed::Box;
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+use core::cell::Ref;
+use core::net::SocketAddr;
+use core::pin::Pin;
+use core::task::{Context, Waker};
+use group::Group;
+use hub::Link;
+use post::Post;
+use rayos_base::crash_guard::CrashGuard;
+use rayos_base::metric::Usage;
+use rayos_base::pause::Pause;
+use rayos_base::prng::Prng;
+use rayos_base::time::{Duration, Instant};
+use rayos_raft::{Member, NodeId, Settings};
+use rayos_redis::clients::{ClientId, Clients};
+use rayos_redis::entry::Stamp;
+use rayos_redis::session::{Failure, Routed, Served};
+use rayos_redis::sharding::{FIRST, ShardId, TransactionId};
+use rayos_wal::Durable;
+
+limits! {
+    /// Shards besides the first one; a transaction can use all of them.
+    SHARDS_MAX = 16;
+    /// Nodes that have a shard: one of them may fail.
+    SHARD_REPLICAS = 3;
+    /// Requests of this node's clients that are under way in a split store.
+    SHARD_REQUESTS_MAX = 1024;
+    /// Open transactions of a node; as many again can be committing for MULTI.
+    DTXN_MAX = 128;
+    /// Bytes of the keys and values of an open transaction.
+    DTXN_BYTES_MAX = 32 * 1024;
+    /// Ended transactions that `dtxn log` shows.
+    DTXN_LOG_MAX = 256;
+}
+
+counters! {
+    /// What this node has done for the split store.
+    pub struct Counters: "shards" {
+        /// Requests of clients that were routed to shards.
+        requests,
+        /// Requests that were refused because too many were under way.
+        refused,
+        /// Attempts that were repeated because keys were locked or moving.
+        retries,
+        /// Requests that were answered with MOVED.
+        redirected,
+        /// Transactions that this node has committed.
+        committed,
+        /// Transactions that this node has aborted.
+        aborted,
+        /// Prepared transactions that were ended without their coordinator.
+        recovered,
+        /// Transfers of slots that this node has completed.
+        transfers,
+        /// Idle replicas that were copied to free the log.
+        images,
+        /// Messages that were unreadable or found no room.
+        dropped,
+    }
+}
+
+/// Rounds of a step, in which this node answers its own calls.
+const ROUNDS: usize = 4;
+
+#[derive(Clone, Copy)]
+pub struct Setup {
+    /// This node in the first shard.
+    pub me: Member,
+    pub seed: u64,
+    /// For all replicas together.
+    pub settings: Settings,
+    pub quota: u64,
+    /// Bytes of requests, of replies and of messages that may be under way, each.
+    pub buffer_bytes: usize,
+    /// How long the load is watched after a change, and how long a node may be silent before it is replaced.
+    pub calm: Duration,
+    pub absence: Duration,
+    pub crash_guard: &'static CrashGuard,
+}
+
+#[derive(Clone, Copy)]
+pub struct Moment {
+    pub now: Instant,
+    /// The store's clock, which only expires keys. Calls wait while it is not usable.
+    pub now_ms: u64,
+    pub is_clock_usable: bool,
+    pub durable: Durable,
+}
+
+pub enum Outcome {
+    Request(ClientId, Result<Served, Failure>),
+    Order(u64, Result<(), ShardError>),
+}
+
+pub struct Shards {
+    setup: Setup,
+    /// Where Redis Cluster clients find this node.
+    pub address: Option<SocketAddr>,
+    groups: BTreeMap<ShardId, Group>,
+    /// What the log held, until the replicas start.
+    recovered: Option<Recovered>,
+    /// The version of the directory that `groups` follows.
+    seated: u64,
+    /// Seats whose records make no sense. They stay silent and keep the log until they are moved to another node.
+    unreadable: Vec<u32>,
+    /// Whose turn it is to write first.
+    turn: usize,
+    link: Link,
+    tasks: BTreeMap<u64, Pin<Box<dyn Future<Output = ()>>>>,
+    newest_task: u64,
+    /// The task that says hello, or plans.
+    duty: u64,
+    post: Post,
+    /// Since when this node, as a leader, knows of an unfinished transaction.
+    unfinished: BTreeMap<(ShardId, TransactionId), Instant>,
+    tend_at: Instant,
+    /// The next step applies entries from this shard on, so that a busy shard cannot starve later ones.
+    apply_from: ShardId,
+    /// The same for reads.
+    read_from: ShardId,
+    reported: Instant,
+    prng: Prng,
+}
+
+impl Shards {
+    pub fn new(setup: Setup, recovered: Recovered) -> Self {
+        let mut prng = Prng::new(setup.seed);
+        Self {
+            setup,
+            address: None,
+            groups: [(FIRST, Group::new(0, None, recovered.first_needs()))].into(),
+            recovered: Some(recovered),
+            seated: 0,
+            unreadable: Vec::new(),
+            turn: 0,
+            link: Link::new(setup, Prng::new(prng.next_u64())),
+            tasks: BTreeMap::new(),
+            newest_task: 0,
+            duty: 0,
+            post: Post::new(setup.me.node.0, setup.buffer_bytes),
+            unfinished: BTreeMap::new(),
+            tend_at: Instant::ZERO,
+            apply_from: FIRST,
+            read_from: FIRST,
+            reported: Instant::ZERO,
+            prng,
+        }
+    }
+
+    pub fn view(&self) -> Ref<'_, Hub> {
+        self.link.view()
+    }
+
+    /// The replicas of this node besides the first one.
+    pub fn replicas(&self) -> impl Iterator<Item = (ShardId, &Replica)> {
+        self.groups
+            .iter()
+            .filter_map(|(shard, group)| Some((*shard, group.replica.as_deref()?)))
+    }
+
+    pub fn replica_mut(&mut self, shard: ShardId) -> Option<&mut Replica> {
+        self.groups.get_mut(&shard)?.replica.as_deref_mut()
+    }
+
+    pub fn problem(&self) -> Option<&'static str> {
+        if !self.unreadable.is_empty() || self.replicas().any(|it| it.1.error.is_some()) {
+            return Some("this node cannot read its replica of a shard; see shard move");
+        }
+        let hub = self.view();
+        let is_stuck =
+            |shard: &ShardId| hub.leader(*shard).is_none() && hub.directory.owners.contains(shard);
+        hub.directory
+            .shards
+            .keys()
+            .skip(1)
+            .any(is_stuck)
+            .then_some("a shard has no leader; see shard list")
+    }
+
+    /// A shard that has its majority only with this node.
+    pub fn needs_this_node(&self) -> Option<ShardId> {
+        let hub = self.view();
+        let is_other =
+            |it: Member| it.node != self.setup.me.node && hub.report(it.node.0).is_some();
+        let mut members = self
+            .replicas()
+            .map(|(shard, it)| (shard, it.raft.members()));
+        members
+            .find(|(_, it)| it.voters().count() > 1 && !it.has_majority(is_other))
+            .map(|it| it.0)
+    }
+
+    /// Takes a request; `next_outcome` gives the answer.
+    pub fn submit(&mut self, client: ClientId, request: Routed) {
+        let (link, bytes) = (self.link.clone(), request.entry.len());
+        if self.tasks.len() >= SHARD_REQUESTS_MAX || !link.hub().maybe_hold(bytes) {
+            link.hub().counters.refused += 1;
+            return link
+                .hub()
+                .outcomes
+                .push_back(Outcome::Request(client, Err(Failure::Busy)));
+        }
+        link.hub().counters.requests += 1;
+        self.spawn(async move {
+            let served = link.serve(client, &request).await;
+            link.hub().held_bytes -= bytes;
+            link.hub()
+                .outcomes
+                .push_back(Outcome::Request(client, served));
+        });
+    }
+
+    /// Changes the directory. Returns the number that the outcome will have.
+    pub fn order(&mut self, order: ShardOrder) -> u64 {
+        let (link, number) = (self.link.clone(), self.newest_task + 1);
+        self.spawn(async move {
+            let result = link.carry_out(order).await;
+            link.hub()
+                .outcomes
+                .push_back(Outcome::Order(number, result));
+        })
+    }
+
+    pub fn next_outcome(&mut self) -> Option<Outcome> {
+        self.link.hub().outcomes.pop_front()
+    }
+
+    pub fn on_client_gone(&mut self, client: ClientId) {
+        self.link.hub().abandon(Some(client));
+    }
+
+    fn spawn(&mut self, task: impl Future<Output = ()> + 'static) -> u64 {
+        self.newest_task += 1;
+        self.tasks.insert(self.newest_task, Box::pin(task));
+        self.link.hub().ready.push(self.newest_task);
+        self.newest_task
+    }
+
+    /// Takes what `send` of another node has given out.
+    pub fn receive(&mut self, now: Instant, from: u8, mut bundle: &[u8]) {
+        self.link.hub().now = now;
+        while !bundle.is_empty() {
+            match Message::take(&mut bundle) {
+                Some(message) => self.on_message(now, from, message),
+                None => return self.post.dropped += 1,
+            }
+        }
+    }
+
+    fn on_message(&mut self, now: Instant, from: u8, message: Message) {
+        match message {
+            Message::Raft(shard, bytes) => {
+                if let Some(replica) = self
+                    .groups
+                    .get_mut(&shard)
+                    .and_then(|it| it.replica.as_mut())
+                {
+                    // Raft counts what it cannot read.
+                    let _ = replica.raft.receive(now, NodeId(from), &bytes.0);
+                }
+            }
+            Message::Call {
+                shard,
+                is_read,
+                entry,
+            } => {
+                let bytes_max = self.setup.buffer_bytes / self.groups.len();
+                let group = self.groups.get_mut(&shard);
+                let is_taken =
+                    group.is_some_and(|it| it.service.maybe_take(is_read, entry.0, bytes_max));
+                self.post.dropped += u64::from(!is_taken);
+            }
+            Message::More {
+                shard,
+                label,
+                of,
+                offset,
+            } => {
+                if let Ok((label, _)) = Label::split(&label.0) {
+                    self.post.answer_more(now, (shard, label), of, offset);
+                }
+            }
+            Message::Answer {
+                shard,
+                origin,
+                number,
+                total,
+                bytes,
+            } => {
+                self.link
+                    .hub()
+                    .on_answer(origin, (shard, number), (from, total, bytes.0));
+            }
+            Message::Report(report) => self.link.hub().on_report(from, report),
+        }
+    }
+
+    /// Call it after the first shard has applied its entries.
+    pub fn step(&mut self, moment: Moment, first: &mut Replica, clients: &mut Clients) {
+        let now = moment.now;
+        self.link.hub().now = now;
+        self.follow_directory(moment, first);
+        let mut has_won = false;
+        let apply_from = core::mem::take(&mut self.apply_from);
+        let slice_end = clients.slice_end();
+        for (shard, group) in &mut self.groups {
+            if let Some(replica) = &mut group.replica {
+                replica.raft.step(now, moment.durable);
+                while *shard >= apply_from
+                    && clients.work < slice_end
+                    && replica.apply(clients, |_| None).is_some()
+                {
+                    if clients.work >= slice_end {
+                        self.apply_from = shard.wrapping_add(1);
+                    }
+                }
+                replica.step_down_if_stopped(now);
+            }
+            let replica = group.replica.as_deref().unwrap_or(first);
+            if let Some(leader) = replica.raft.leader_node() {
+                let is_new = self
+                    .link
+                    .hub()
+                    .on_leader(*shard, leader.0, replica.raft.term());
+                has_won |= is_new && replica.is_leader();
+            }
+        }
+        if now >= self.tend_at || has_won {
+            self.tend(moment, first, has_won);
+        }
+        let slice_end = clients.slice_end();
+        for round in 0..ROUNDS {
+            self.deliver_own(now);
+            self.run_tasks();
+            self.link.hub().send_calls(&mut self.post);
+            if (self.deliver_own(now) || round == 0) && moment.is_clock_usable {
+                self.serve(moment, first, clients, slice_end);
+            }
+            if self.post.own.is_empty() {
+                break;
+            }
+        }
+    }
+
+    /// Says whether there was a message.
+    fn deliver_own(&mut self, now: Instant) -> bool {
+        let has_any = !self.post.own.is_empty();
+        while let Some(message) = self.post.own.pop_front() {
+            self.on_message(now, self.setup.me.node.0, message);
+        }
+        has_any
+    }
+
+    fn run_tasks(&mut self) {
+        let ready = self.link.hub().take_ready();
+        for number in ready {
+            self.link.hub().task = number;
+            let (task, context) = (
+                self.tasks.get_mut(&number),
+                &mut Context::from_waker(Waker::noop()),
+            );
+            if task.is_some_and(|task| task.as_mut().poll(context).is_ready()) {
+                self.tasks.remove(&number);
+            }
+        }
+    }
+
+    fn serve(
+        &mut self,
+        moment: Moment,
+        first: &mut Replica,
+        clients: &mut Clients,
+        slice_end: usize,
+    ) {
+        let mut used: u64 = self.groups.values().map(|it| it.bytes).sum();
+        let read_from = self.read_from;
+        if clients.work < slice_end {
+            self.read_from = FIRST;
+        }
+        for (shard, group) in &mut self.groups {
+            let replica = group.replica.as_deref_mut().unwrap_or(first);
+            if group.service.is_idle() && replica.answers.is_empty() {
+                continue;
+            }
+            used -= core::mem::replace(&mut group.bytes, replica.state.bytes());
+            let quota = self.setup.quota.saturating_sub(used).min(group.quota);
+            used += group.bytes;
+            let mut stamp = || Stamp {
+                now_ms: moment.now_ms,
+                seed: self.prng.next_u64(),
+                quota,
+            };
+            let may_read = *shard >= read_from && clients.work < slice_end;
+            group.service.step(
+                moment.now,
+                (*shard, replica),
+                &mut stamp,
+                &mut self.post,
+                clients,
+                if may_read { slice_end } else { 0 },
+            );
+            if may_read && clients.work >= slice_end {
+                self.read_from = shard.wrapping_add(1);
+            }
+        }
+    }
+
+    /// Bytes that this node has left for the first shard.
+    pub fn first_quota(&self) -> u64 {
+        self.setup
+            .quota
+            .saturating_sub(self.groups.values().skip(1).map(|it| it.bytes).sum())
+    }
+
+    /// Offers bundles of messages to `send`. One that it refuses is offered again later.
+    pub fn send(&mut self, send: &mut dyn FnMut(u8, &[u8]) -> bool) {
+        for (shard, group) in &mut self.groups {
+            group.send(*shard, &mut self.post);
+        }
+        self.post.flush(send);
+    }
+
+    pub fn on_pause(&mut self, pause: Pause) {
+        let groups = self.groups.values_mut();
+        let replicas = groups.filter_map(|it| it.replica.as_mut());
+        replicas.for_each(|replica| replica.raft.on_pause(pause));
+    }
+
+    /// Adapts the time-outs of elections to the network.
+    pub fn measure(&mut self, now: Instant, round_trip: &dyn Fn(NodeId) -> Option<Duration>) {
+        if now >= self.tend_at {
+            let replicas = self
+                .groups
+                .values_mut()
+                .filter_map(|it| it.replica.as_mut());
+            replicas.for_each(|replica| replica.raft.measure(round_trip));
+        }
+    }
+
+    pub fn next_deadline(&self, now: Instant) -> Instant {
+        if !self.post.own.is_empty() {
+            return now;
+        }
+        let groups = self.groups.values().filter_map(|it| it.next_deadline(now));
+        groups
+            .chain(self.view().next_deadline())
+            .fold(self.tend_at, Instant::min)
+    }
+
+    pub fn usages(&self) -> Vec<Usage> {
+        let hub = self.view();
+        let open = hub
+            .transactions
+            .open
+            .values()
+            .filter(|it| it.buffer.is_some());
+        alloc::vec![
+            usage!(SHARD_REQUESTS_MAX, used: self.tasks.len(), refused: hub.counters.refused),
+            usage!(DTXN_MAX, used: open.count(), refused: hub.transactions.refused),
+        ]
+    }
+}

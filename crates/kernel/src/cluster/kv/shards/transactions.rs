@@ -1,0 +1,193 @@
+//! The transactions that this node coordinates, and those that have ended.
+
+use super::{DTXN_LOG_MAX, DTXN_MAX, Hub};
+use alloc::collections::{BTreeMap, VecDeque};
+use alloc::vec::Vec;
+use rayos_base::time::{Duration, Instant};
+use rayos_redis::clients::ClientId;
+use rayos_redis::sharding::{ShardId, TransactionId};
+
+/// An open transaction holds no locks, so it can wait for a person.
+const IDLE_MAX: Duration = Duration::from_secs(60);
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Isolation {
+    ReadUncommitted,
+    ReadCommitted,
+    Serializable,
+}
+
+impl Isolation {
+    pub const ALL: [Self; 3] = [
+        Self::ReadUncommitted,
+        Self::ReadCommitted,
+        Self::Serializable,
+    ];
+    pub const NAMES: &[&str] = &["read-uncommitted", "read-committed", "serializable"];
+
+    pub const fn name(self) -> &'static str {
+        Self::NAMES[self as usize]
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Stage {
+    Pending,
+    Preparing,
+    RollingBack,
+    Committed,
+    Aborted,
+    /// The shards know; this node was not told.
+    Unknown,
+}
+
+impl Stage {
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Pending => "pending",
+            Self::Preparing => "preparing",
+            Self::RollingBack => "rolling back",
+            Self::Committed => "committed",
+            Self::Aborted => "aborted",
+            Self::Unknown => "unknown",
+        }
+    }
+}
+
+#[derive(Clone, Copy)]
+pub struct Summary {
+    pub number: u64,
+    pub isolation: Isolation,
+    pub stage: Stage,
+    pub participants: usize,
+    pub began: Instant,
+    pub reason: &'static str,
+}
+
+/// What an interactive transaction has done so far.
+pub struct Buffer {
+    /// `None` for the shell, whose sessions share their transactions.
+    pub client: Option<ClientId>,
+    pub database: u8,
+    pub used: Instant,
+    pub bytes: usize,
+    pub reads: BTreeMap<Vec<u8>, u64>,
+    pub writes: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
+}
+
+pub struct Transaction {
+    pub summary: Summary,
+    pub buffer: Option<Buffer>,
+}
+
+#[derive(Default)]
+pub struct Transactions {
+    pub open: BTreeMap<u64, Transaction>,
+    pub refused: u64,
+    log: VecDeque<Summary>,
+    newest: u64,
+    attempts: u64,
+    /// Decisions that their primary may forget; it is told with the next one.
+    finished: Vec<(ShardId, TransactionId)>,
+}
+
+impl Transactions {
+    pub fn enter(&mut self, number: u64, stage: Stage, participants: usize) {
+        if let Some(Transaction { summary, .. }) = self.open.get_mut(&number) {
+            (summary.stage, summary.participants) = (stage, participants);
+        }
+    }
+
+    pub fn on_finished(&mut self, primary: ShardId, id: TransactionId) {
+        if self.finished.len() == 2 * DTXN_MAX {
+            self.finished.remove(0);
+        }
+        self.finished.push((primary, id));
+    }
+
+    pub fn take_finished(&mut self, primary: ShardId) -> Vec<TransactionId> {
+        self.finished
+            .extract_if(.., |it| it.0 == primary)
+            .map(|it| it.1)
+            .collect()
+    }
+}
+
+impl Hub {
+    pub fn open_transactions(&self) -> impl Iterator<Item = &Summary> {
+        self.transactions.open.values().map(|it| &it.summary)
+    }
+
+    pub fn ended_transactions(&self) -> impl Iterator<Item = &Summary> {
+        self.transactions.log.iter()
+    }
+
+    /// Idle interactive transactions cannot take the places of `MULTI`.
+    pub(super) fn begin(&mut self, isolation: Isolation, buffer: Option<Buffer>) -> Option<u64> {
+        let table = &mut self.transactions;
+        let alike = table
+            .open
+            .values()
+            .filter(|it| it.buffer.is_some() == buffer.is_some());
+        if table.open.len() >= DTXN_MAX && alike.count() >= DTXN_MAX {
+            table.refused += u64::from(buffer.is_some());
+            return None;
+        }
+        table.newest += 1;
+        let summary = Summary {
+            number: table.newest,
+            isolation,
+            stage: Stage::Pending,
+            participants: 0,
+            began: self.now,
+            reason: "",
+        };
+        table
+            .open
+            .insert(table.newest, Transaction { summary, buffer });
+        Some(table.newest)
+    }
+
+    /// `None` until this boot has a number.
+    pub(super) fn next_attempt(&mut self) -> Option<TransactionId> {
+        self.transactions.attempts += 1;
+        Some(TransactionId {
+            node: self.setup.me.node.0,
+            boot: self.welcome?.0,
+            number: self.transactions.attempts,
+        })
+    }
+
+    pub(super) fn end(&mut self, number: u64, stage: Stage, reason: &'static str) {
+        let table = &mut self.transactions;
+        if let Some(Transaction { summary, .. }) = table.open.remove(&number) {
+            if table.log.len() == DTXN_LOG_MAX {
+                table.log.pop_front();
+            }
+            table.log.push_back(Summary {
+                stage,
+                reason,
+                ..summary
+            });
+            self.counters.committed += u64::from(stage == Stage::Committed);
+            self.counters.aborted += u64::from(stage == Stage::Aborted);
+        }
+    }
+
+    /// Aborts the pending transactions of a client that has gone, and idle ones.
+    pub(super) fn abandon(&mut self, gone: Option<ClientId>) {
+        let ended = self.transactions.open.iter().filter_map(|(number, it)| {
+            let buffer = it
+                .buffer
+                .as_ref()
+                .filter(|_| it.summary.stage == Stage::Pending)?;
+            if gone.is_some() && buffer.client == gone {
+                return Some((*number, "its client has gone"));
+            }
+            (self.now >= buffer.used + IDLE_MAX).then_some((*number, "idle for 60 s"))
+        });
+        for (number, reason) in ended.collect::<Vec<_>>() {
+            self.end(number, Stage::Aborted, reason);
+        }
+    }
+}

@@ -1,0 +1,125 @@
+//! `kv watch`: waits until keys change, whichever node's clients do it.
+
+use super::Database;
+use crate::storage::Storage;
+use crate::subsystem::*;
+use alloc::boxed::Box;
+use alloc::string::String;
+use alloc::vec::Vec;
+use rayos_base::fixed::Text;
+use rayos_base::oneshot::Reply;
+use rayos_base::report::Report;
+use rayos_base::time::Duration;
+use rayos_redis::budget::Budget;
+use rayos_redis::glob;
+use rayos_redis::state::State;
+
+/// A working day; Ctrl-C ends it earlier.
+const LIMIT: Duration = Duration::from_secs(8 * 3600);
+
+pub const ROWS: Rows = &[more(
+    "kv",
+    &[action(
+        "watch",
+        "wait until keys change, and show which",
+        &[
+            required("PATTERN", Word::Text),
+            optional(
+                "COUNT",
+                Word::Number {
+                    least: 1,
+                    most: 1000,
+                },
+            ),
+        ],
+        ADMINISTER,
+        change(watch),
+    )],
+)];
+
+/// Names may be as long as commands, and what waits has to fit into memory.
+const NAME_BYTES: usize = 128;
+
+/// A key, and what it holds now.
+type Change = (Text<NAME_BYTES>, &'static str);
+
+/// Those who wait for changes: at most one for each session of the shell.
+#[derive(Default)]
+pub struct Watches(Vec<Watch>);
+
+struct Watch {
+    pattern: Box<str>,
+    count: usize,
+    seen: Vec<Change>,
+    reply: Reply<Vec<Change>>,
+}
+
+impl Watches {
+    fn add(&mut self, watch: Watch, state: &mut State) {
+        self.0.push(watch);
+        state.note_changes(true);
+    }
+
+    /// An entry was executed.
+    pub fn on_executed(&mut self, state: &mut State) {
+        if self.0.is_empty() {
+            return;
+        }
+        // A key that is too expensive to match is shown rather than missed.
+        let budget = Budget::default();
+        state.tell_changes(&mut |key, item| {
+            let (name, kind) = match key {
+                Some(key) => (
+                    String::from_utf8_lossy(&key[..key.len().min(NAME_BYTES)]),
+                    item.map_or("deleted", |item| item.value.kind()),
+                ),
+                None => ("*".into(), "all deleted or replaced"),
+            };
+            for watch in &mut self.0 {
+                let is_wanted = key.is_none_or(|key| {
+                    glob::is_match(watch.pattern.as_bytes(), key, &budget) != Ok(false)
+                });
+                if is_wanted && watch.seen.len() < watch.count {
+                    watch.seen.push((Text::cut_from(&name), kind));
+                }
+            }
+        });
+        self.0.retain_mut(|watch| {
+            let is_done = watch.seen.len() >= watch.count;
+            if is_done {
+                watch.reply.offer(core::mem::take(&mut watch.seen));
+            }
+            !is_done && !watch.reply.is_abandoned()
+        });
+        state.note_changes(!self.0.is_empty());
+    }
+}
+
+fn watch(call: &Call<'_>, _: &mut Around, _: &mut Report) -> Result<Then, Failure> {
+    let pattern = call.text(0).unwrap_or_default().into();
+    let count = call.number(1).unwrap_or(1) as usize;
+    Ok(Then::wait(LIMIT, async move |mut cx| {
+        cx.until(|around| !around.get::<Storage>().is_preparing())
+            .await;
+        let changes = cx.ask(|around, reply| {
+            around.get::<Database>().check_unsplit()?;
+            let running = around.get_mut::<Database>().running_mut()?;
+            let watch = Watch {
+                pattern,
+                count,
+                seen: Vec::new(),
+                reply,
+            };
+            running.watches.add(watch, &mut running.replica.state);
+            Ok::<_, Failure>(())
+        });
+        let changes = changes.await?;
+        cx.show(|report| {
+            let mut table = report.table("changes", &["key", "holds"]);
+            for (key, kind) in &changes {
+                table.row(&[key.as_str().into(), (*kind).into()]);
+            }
+        });
+        Ok(())
+    }))
+}

@@ -1,0 +1,158 @@
+//! The volume in this node's pool that holds its replicas.
+//!
+//! It is as large as the address space and sparse, so its block map is the only index, and none is kept in memory.
+
+use crate::subsystem::Machine;
+use alloc::vec::Vec;
+use rayos_base::buffer::Buffer;
+use rayos_block::Priority;
+use rayos_objects::chunk::{BLOCK_BYTES, CHUNKS, STORED_BLOCKS};
+use rayos_objects::map::Map;
+use rayos_objects::node::{DiskOperation, DiskReply, DiskRequest, Node};
+use rayos_objects::peer::{DiskFacts, Refusal};
+use rayos_objects::replica::LOCKS_MAX;
+use rayos_volumes::{
+    Asker, Change, Damage, Kind, Name, State, VolumeDone, VolumeError, VolumeId, VolumeOperation,
+    VolumeRequest, Volumes, What,
+};
+
+const STORED_BYTES: usize = STORED_BLOCKS as usize * BLOCK_BYTES;
+
+#[derive(Default)]
+pub struct Local {
+    /// With the number of the disk in the map.
+    volume: Option<(VolumeId, u32)>,
+    /// The disk of which a page of the block map is damaged; nothing can be written there.
+    broken: Option<u32>,
+    /// Taken at their first use, and kept.
+    buffers: Vec<Buffer>,
+    replies: [Option<DiskReply>; LOCKS_MAX],
+}
+
+pub fn volume_name(map: &Map) -> Name {
+    Name::format(format_args!("diststore-{:08x}", map.id))
+}
+
+impl Local {
+    /// Finds the volume, or has it created.
+    pub fn look(&mut self, node: &Node, volumes: &mut Volumes) {
+        let (name, pool, mut used_bytes) = (volume_name(&node.map()), volumes.view(), None);
+        volumes.visit_volumes(&mut |it| {
+            if *it.name == name && !matches!(it.state, State::Created | State::Deleted) {
+                used_bytes = Some(it.referenced_bytes);
+            }
+        });
+        let found = volumes.volume_named(&name).ok().zip(volumes.pool_id());
+        if found.is_none()
+            && let Ok(change) = volumes.change(Change::Create {
+                name,
+                kind: Kind::Block,
+                bytes: CHUNKS * STORED_BYTES as u64,
+            })
+        {
+            volumes.forget_change(change);
+        }
+        let found = found.map(|(volume, pool)| (volume, volume.id ^ pool as u32));
+        if core::mem::replace(&mut self.volume, found) != found {
+            node.state().damaged.clear();
+        }
+        node.state().own.disk = found
+            .zip(used_bytes)
+            .map(|((_, id), used_bytes)| DiskFacts {
+                id,
+                is_writable: pool.lost_pages == 0 && self.broken != Some(id),
+                used_bytes,
+                free_bytes: pool.free_bytes,
+            });
+    }
+
+    /// Says whether it has passed anything on.
+    pub fn submit(
+        &mut self,
+        node: &Node,
+        volumes: &mut Volumes,
+        machine: &mut dyn Machine,
+    ) -> bool {
+        let (mut state, mut has_moved) = (node.state(), false);
+        while volumes.space() > 0
+            && let Some(number) = self.replies.iter().position(Option::is_none)
+            && let Some((
+                DiskRequest {
+                    disk,
+                    blocks,
+                    operation,
+                },
+                reply,
+            )) = state.disk_requests.pop_front()
+        {
+            has_moved = true;
+            let volume = self.volume.filter(|it| it.1 == disk);
+            let mut take_buffer = || {
+                self.buffers
+                    .pop()
+                    .or_else(|| machine.take_buffer(STORED_BYTES))
+            };
+            let Some((volume, mut buffer)) = volume.and_then(|it| Some((it.0, take_buffer()?)))
+            else {
+                state.has_news = true;
+                continue;
+            };
+            let operation = match operation {
+                DiskOperation::Read => VolumeOperation::Read,
+                DiskOperation::Discard => VolumeOperation::Discard,
+                DiskOperation::Write(bytes) => {
+                    buffer.bytes_mut()[..bytes.len()].copy_from_slice(&bytes);
+                    VolumeOperation::Write { is_synced: true }
+                }
+            };
+            self.replies[number] = Some(reply);
+            let request = VolumeRequest {
+                volume,
+                asker: Asker::Replica,
+                number: number as u64,
+                operation,
+                block: blocks.start,
+                blocks: blocks.end - blocks.start,
+                data: Some(buffer),
+                priority: Priority::USUAL,
+            };
+            if let Err((error, request)) = volumes.submit(request) {
+                volumes.distributed.replica_done.push(VolumeDone {
+                    request,
+                    result: Err(error),
+                });
+            }
+        }
+        has_moved
+    }
+
+    pub fn on_done(&mut self, VolumeDone { request, result }: VolumeDone) {
+        let result = match (result, &request.data, request.operation) {
+            (Ok(()), Some(data), VolumeOperation::Read) => {
+                Ok(data.bytes()[..request.blocks as usize * BLOCK_BYTES].into())
+            }
+            (Ok(()), ..) => Ok(Vec::new()),
+            (
+                Err(VolumeError::Damaged {
+                    place: Damage { what, .. },
+                }),
+                _,
+                operation,
+            ) => {
+                if matches!(what, What::Map(_)) || operation != VolumeOperation::Read {
+                    self.broken = self
+                        .volume
+                        .filter(|it| it.0 == request.volume)
+                        .map(|it| it.1);
+                }
+                Err(Refusal::Damaged)
+            }
+            (Err(VolumeError::NoSpace), ..) => Err(Refusal::Full),
+            (Err(_), ..) => Err(Refusal::Unavailable),
+        };
+        self.buffers.extend(request.data);
+        if let Some(reply) = self.replies[request.number as usize].take() {
+            reply.send(result);
+        }
+    }
+}

@@ -1,0 +1,355 @@
+//! The configuration: `key=value` words from the command line or `rayos.cfg`.
+//!
+//! An unknown key or a bad value becomes a problem that boot and `status` show;
+//! it never stops anything.
+
+use alert_rule::{Rule, RuleLine};
+use core::net::{IpAddr, Ipv4Addr};
+use foresight::{ForesightSettings, Reserve, StrategySet};
+use rayos_base::digest::{Digest, parse_hex};
+use rayos_base::evidence::ThreatMode;
+use rayos_base::fixed::{Text, Vec};
+use rayos_base::input::Keymap;
+use rayos_base::last_panic::LastPanic;
+use rayos_base::limits::COMMAND_LINE_MAX;
+use rayos_base::limits::{
+    ALERT_SETTINGS_MAX, CONFIG_PROBLEMS_MAX, DNS_NAME_MAX, HOST_NAMES_MAX, LEASE_ADDRESSES_MAX,
+    NATIVE_PROGRAMS_MAX, TIME_SERVER_NAME_MAX,
+};
+use rayos_base::log::Levels;
+use rayos_base::membership::{self, Membership};
+use rayos_base::memory_settings::{self, CompressionLevel, MemorySettings, parse_overcommit};
+use rayos_base::mmio_place::MmioPlace;
+use rayos_base::time::Instant;
+use rayos_base::token::{self, Secret, Token};
+use rayos_base::wall_time::WallTime;
+use rayos_socket::address::is_station;
+use rayos_ssh::Fingerprint;
+use service::ServiceSet;
+use time_key::TimeKey;
+
+pub mod alert_rule;
+pub mod foresight;
+pub mod service;
+#[cfg(test)]
+mod tests;
+pub mod time_key;
+mod values;
+
+use values::*;
+
+const URL_BYTES_MAX: usize = 256;
+const SSH_KEY_SETTINGS_MAX: usize = 8;
+const MMIO_SETTINGS_MAX: usize = 16;
+const SYSLOG_BYTES_MAX: usize = 160;
+
+/// What a panic ends in.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum OnPanic {
+    Reboot,
+    Halt,
+}
+
+/// Who is on the other end of the serial line: a person or a program.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ShellMode {
+    Interactive,
+    Framed,
+    FramedJson,
+}
+
+/// Where the IPv4 address of the first network port comes from.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum AddressSource {
+    Dhcp,
+    Fixed { address: Ipv4Addr, prefix: u8 },
+    Off,
+}
+
+pub type HostName = Text<63>;
+pub type HostNames = Vec<Text<DNS_NAME_MAX>, HOST_NAMES_MAX>;
+/// Names or addresses of time servers; `None` leaves the choice to the DHCP server.
+pub type TimeServers = Option<Vec<Text<TIME_SERVER_NAME_MAX>, LEASE_ADDRESSES_MAX>>;
+
+#[derive(Clone, Debug)]
+pub struct Config {
+    /// The `debug` command may break the kernel on purpose.
+    pub is_debug: bool,
+    pub on_panic: OnPanic,
+    pub keymap: Keymap,
+    pub memory: MemorySettings,
+    pub shell: ShellMode,
+    pub log_levels: Levels,
+    pub ip: AddressSource,
+    /// The router to the rest of the world, where the address is a fixed one.
+    pub gateway: Option<Ipv4Addr>,
+    /// Name servers that are asked before those of a lease.
+    pub dns: Vec<IpAddr, LEASE_ADDRESSES_MAX>,
+    /// The name in the certificates of the name servers, which are then asked only over TLS.
+    pub dns_tls: Option<Text<DNS_NAME_MAX>>,
+    pub has_mdns: bool,
+    pub time_servers: TimeServers,
+    /// With one, only answers that prove it set the clock.
+    pub time_key: Option<TimeKey>,
+    /// Services for measuring that are offered from the start.
+    pub services: ServiceSet,
+    /// Who shows it may change something by HTTP; without one nobody may.
+    pub token: Option<Token>,
+    /// Names by which reverse proxies offer the page.
+    pub hosts: HostNames,
+    /// May HTTP clients read without the token?
+    pub is_api_open: bool,
+    /// Is a TPM used, if there is one?
+    pub is_tpm_used: bool,
+    /// What the owner of the TPM proves to know; without it nothing is stored there.
+    pub tpm_owner: Option<Secret>,
+    /// Protects what containers keep on the disk, instead of a key in the TPM.
+    pub disk_key: Option<Secret>,
+    /// Keys that may log in by SSH.
+    pub ssh_keys: Vec<Fingerprint, SSH_KEY_SETTINGS_MAX>,
+    pub cluster: Membership,
+    is_store_open: bool,
+    /// An invalid password is remembered, so that it closes the store.
+    store_password: Option<Result<Secret, &'static str>>,
+    /// Rules for alerts beside the shipped ones.
+    pub alerts: Vec<RuleLine, ALERT_SETTINGS_MAX>,
+    /// Where alerts are posted.
+    pub webhook: Option<Text<URL_BYTES_MAX>>,
+    /// The syslog server that gets the log, and which levels of it.
+    pub syslog: Option<Text<SYSLOG_BYTES_MAX>>,
+    /// The OpenTelemetry collector that gets spans.
+    pub otlp: Option<Text<URL_BYTES_MAX>>,
+    /// The compiler that is trusted to make machine code for the kernel.
+    pub compiler: Option<Digest>,
+    pub update_key: Option<[u8; 32]>,
+    /// Compiled programs that containers may run.
+    pub native: Vec<Digest, NATIVE_PROGRAMS_MAX>,
+    pub threat: ThreatMode,
+    /// What the node calls itself towards DHCP servers and its host.
+    pub name: Option<HostName>,
+    /// Are more settings read from a NoCloud disk of cloud-init?
+    pub is_cloud: bool,
+    /// Is the virtio console the port of a QEMU guest agent, instead of a shell?
+    pub has_agent: bool,
+    pub mmio: Vec<MmioPlace, MMIO_SETTINGS_MAX>,
+    /// The level of `optimize`.
+    pub optimize: u8,
+    pub foresight: ForesightSettings,
+    /// Are measurements collected for the history and for alerts?
+    pub is_observed: bool,
+    /// Are all requests traced, too, and all cores profiled all the time?
+    pub is_observed_fully: bool,
+    pub problems: Vec<Problem, CONFIG_PROBLEMS_MAX>,
+    /// Problems beyond those that are kept.
+    pub problems_more: u64,
+}
+
+/// A word that was not understood, and why.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Problem {
+    pub word: Text<48>,
+    pub reason: &'static str,
+}
+
+impl Config {
+    pub const fn new() -> Self {
+        Self {
+            is_debug: false,
+            on_panic: OnPanic::Reboot,
+            keymap: Keymap::Us,
+            memory: MemorySettings::USUAL,
+            shell: ShellMode::Interactive,
+            log_levels: Levels::new(),
+            ip: AddressSource::Dhcp,
+            gateway: None,
+            dns: Vec::new(),
+            dns_tls: None,
+            has_mdns: true,
+            time_servers: None,
+            time_key: None,
+            services: ServiceSet::NONE,
+            token: None,
+            hosts: Vec::new(),
+            is_api_open: false,
+            is_tpm_used: true,
+            tpm_owner: None,
+            disk_key: None,
+            ssh_keys: Vec::new(),
+            cluster: Membership::NONE,
+            is_store_open: false,
+            store_password: None,
+            alerts: Vec::new(),
+            webhook: None,
+            syslog: None,
+            otlp: None,
+            compiler: None,
+            update_key: None,
+            native: Vec::new(),
+            threat: ThreatMode::Alert,
+            name: None,
+            is_cloud: false,
+            has_agent: false,
+            mmio: Vec::new(),
+            optimize: 1,
+            foresight: ForesightSettings::USUAL,
+            is_observed: true,
+            is_observed_fully: false,
+            problems: Vec::new(),
+            problems_more: 0,
+        }
+    }
+
+    /// Reads words apart by white space; `#` hides the rest of its line.
+    pub fn parse(text: &str) -> Self {
+        let mut config = Self::new();
+        for line in text.lines() {
+            let line = line.split('#').next().unwrap_or_default();
+            line.split_whitespace().for_each(|word| config.apply(word));
+        }
+        config
+    }
+
+    /// Takes one more word.
+    pub fn apply(&mut self, word: &str) {
+        let result = match word.split_once('=') {
+            Some((key, value)) => self.set(key, value),
+            None => Err("not a key=value setting"),
+        };
+        if let Err(reason) = result {
+            let word = token::redacted(word);
+            if self.problems.push(Problem { word, reason }).is_err() {
+                self.problems_more += 1;
+            }
+        }
+    }
+
+    /// The password of Redis clients, or `None` if they need none. An error says why no client is accepted.
+    pub fn store_password(&self) -> Result<Option<&Secret>, &'static str> {
+        match (&self.store_password, &self.token) {
+            (Some(Ok(password)), Some(token)) if password == token => {
+                Err("store-password must differ from token")
+            }
+            (Some(Ok(password)), _) => Ok(Some(password)),
+            (Some(Err(_)), _) => Err("store-password is invalid; see status"),
+            // In earlier versions the token protected the store, even with `store=open`.
+            (None, Some(_)) => {
+                Err("the API token does not open the store; boot with store-password=SECRET")
+            }
+            (None, None) if self.is_store_open => Ok(None),
+            (None, None) => Err("boot with store-password=SECRET, or with store=open"),
+        }
+    }
+
+    fn set(&mut self, key: &str, value: &str) -> Result<(), &'static str> {
+        match key {
+            "debug" => self.is_debug = parse_switch(value)?,
+            "panic" => self.on_panic = parse_on_panic(value)?,
+            "foresight" => self.foresight.is_on = parse_on(value)?,
+            "reserve" => self.foresight.reserve = Reserve::parse(value)?,
+            "recover" => self.foresight.automatic = StrategySet::parse(value)?,
+            "keymap" => self.keymap = parse_keymap(value)?,
+            "heap" => self.memory.heap_bytes = Some(memory_settings::parse_heap(value)?),
+            "heap-debug" => self.memory.heap_debug = memory_settings::parse_heap_debug(value)?,
+            "compress" => self.memory.compression = CompressionLevel::parse(value)?,
+            "overcommit" => self.memory.overcommit_percent = parse_overcommit(value)?,
+            "shell" => self.shell = parse_shell(value)?,
+            "services" => self.services = ServiceSet::parse(value)?,
+            "log" => self.log_levels = Levels::parse(value)?,
+            "ip" => self.ip = parse_address_source(value)?,
+            "gateway" => self.gateway = parse_gateway(value)?,
+            "dns" => self.dns = parse_name_servers(value)?,
+            "dns-tls" => self.dns_tls = parse_server_name(value)?,
+            "mdns" => self.has_mdns = parse_on(value)?,
+            "ntp-key" => self.time_key = Some(TimeKey::parse(value)?),
+            "api" => self.is_api_open = parse_api(value)?,
+            "hosts" => self.hosts = parse_hosts(value)?,
+            "ntp" => self.time_servers = parse_time_servers(value)?,
+            "token" => self.token = Some(Token::parse(value)?),
+            "node" => self.cluster.node = Some(membership::parse_node(value)?),
+            "cluster-key" => self.cluster.key = Some(membership::parse_key(value)?),
+            "peers" => self.cluster.peers = membership::parse_peers(value)?,
+            "region" => self.cluster.region = Some(membership::parse_region(value)?),
+            "link" => self.cluster.link_mbit_per_s = Some(membership::parse_link(value)?),
+            "founders" => self.cluster.founders = Some(membership::parse_founders(value)?),
+            "store" => self.is_store_open = parse_store(value)?,
+            "store-password" => {
+                let password = Secret::parse(value);
+                self.store_password = Some(password.clone());
+                password?;
+            }
+            "alert" => self.add_alert(value)?,
+            "webhook" => self.webhook = Some(parse_url(value)?),
+            "syslog" => self.syslog = Some(parse_syslog(value)?),
+            "otlp" => self.otlp = Some(parse_url(value)?),
+            "update-key" => self.update_key = Some(parse_digest(value)?),
+            "compiler" => self.compiler = Some(parse_digest(value)?),
+            "native" => self.native = parse_digests(value)?,
+            "optimize" => self.optimize = parse_level(value)?,
+            "observe" => self.set_observed(value)?,
+            "name" => self.name = Some(parse_name(value)?),
+            "cloud" => self.is_cloud = parse_cloud(value)?,
+            "agent" => self.has_agent = parse_on(value)?,
+            "threat" => self.threat = ThreatMode::parse(value)?,
+            "tpm" => self.is_tpm_used = parse_on(value)?,
+            "disk-key" => self.disk_key = Some(Secret::parse(value)?),
+            "ssh-key" => self.add_ssh_key(value)?,
+            "tpm-owner" => self.tpm_owner = Some(Secret::parse_foreign(value)?),
+            "virtio_mmio.device" => self.add_mmio(value)?,
+            _ => return Err("unknown key"),
+        }
+        Ok(())
+    }
+
+    fn set_observed(&mut self, value: &str) -> Result<(), &'static str> {
+        (self.is_observed, self.is_observed_fully) = match value {
+            "on" => (true, false),
+            "full" => (true, true),
+            "off" => (false, false),
+            _ => return Err("must be on, full or off"),
+        };
+        Ok(())
+    }
+
+    fn add_ssh_key(&mut self, value: &str) -> Result<(), &'static str> {
+        let added = self.ssh_keys.push(Fingerprint::parse(value)?);
+        added.map_err(|_| "at most 8 keys can be set; add others in the shell")
+    }
+
+    fn add_mmio(&mut self, value: &str) -> Result<(), &'static str> {
+        let place = MmioPlace::parse(value)?;
+        if self.mmio.iter().any(|it| it.address == place.address) {
+            return Err("this address was named before");
+        }
+        let added = self.mmio.push(place);
+        added.map_err(|_| "at most 16 devices can be named")
+    }
+
+    fn add_alert(&mut self, value: &str) -> Result<(), &'static str> {
+        let added = self.alerts.push(Rule::parse(value)?.line());
+        added.map_err(|_| "at most 8 alerts can be set; add others in the shell")
+    }
+}
+
+impl Default for Config {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
+/// What boot found and left: plain data.
+#[derive(Clone, Debug)]
+pub struct BootView {
+    /// `pvh`, `bios`, `uefi`, `simulated`.
+    pub path: &'static str,
+    /// As it may be shown: without its token.
+    pub command_line: Text<COMMAND_LINE_MAX>,
+    pub config: Config,
+    /// Width, height, bytes a pixel.
+    pub framebuffer: Option<(usize, usize, usize)>,
+    /// What the machine's real-time clock showed, and when.
+    pub rtc: Option<(Instant, WallTime)>,
+    /// Why the previous boot ended, if it was a panic and the machine was not off since then.
+    pub last_panic: Option<LastPanic>,
+    /// Devices and services that are missing, each with the reason.
+    pub missing: Vec<(&'static str, &'static str), 16>,
+}

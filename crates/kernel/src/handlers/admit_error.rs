@@ -1,0 +1,90 @@
+//! Why a tenant's operation was denied, and what to do about it.
+
+use super::resource::Resource;
+use core::fmt;
+use rayos_base::capability::{Capability, Refusal};
+use rayos_base::subject::Subject;
+use rayos_base::tenant::Tenant;
+use rayos_base::time::Instant;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum AdmitError {
+    /// A capability is missing, or its constraints deny the operation.
+    Capability(CapabilityError),
+    /// A quota is exceeded.
+    Quota(QuotaError),
+}
+
+impl AdmitError {
+    /// When the operation would be allowed; `None` if waiting does not help.
+    pub const fn ready_at(&self) -> Option<Instant> {
+        match self {
+            Self::Quota(error) => error.ready_at,
+            Self::Capability(error) => match error.refusal {
+                Refusal::Bandwidth { ready_at } => ready_at,
+                _ => None,
+            },
+        }
+    }
+}
+
+impl fmt::Display for AdmitError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Capability(error) => error.fmt(f),
+            Self::Quota(error) => error.fmt(f),
+        }
+    }
+}
+
+/// A missing capability, or one whose constraints deny the operation.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct CapabilityError {
+    pub tenant: Tenant,
+    pub capability: Capability,
+    pub refusal: Refusal,
+}
+
+impl fmt::Display for CapabilityError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (tenant, name) = (self.tenant, self.capability.name());
+        let subject = Subject::Tenant(tenant);
+        match self.refusal {
+            Refusal::NotHeld => write!(
+                f,
+                "tenant {tenant} does not hold {name}; grant it with cap grant {subject} {name} 1h"
+            ),
+            refusal => write!(
+                f,
+                "tenant {tenant} cannot use {name} now: {refusal}; see cap list"
+            ),
+        }
+    }
+}
+
+/// An exceeded quota.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct QuotaError {
+    pub tenant: Tenant,
+    pub resource: Resource,
+    pub limit: u64,
+    /// The requested amount.
+    pub wanted: u64,
+    /// When the operation would be allowed; `None` if waiting does not help.
+    pub ready_at: Option<Instant>,
+}
+
+impl fmt::Display for QuotaError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "tenant {} exceeds its quota {} of {} {}; raise it with device quota set {} {} LIMIT",
+            self.tenant,
+            self.resource.name(),
+            self.limit,
+            self.resource.unit(),
+            self.tenant,
+            self.resource.name(),
+        )
+    }
+}

@@ -1,0 +1,184 @@
+//! The quotas of tenants, and their defaults.
+
+use rayos_base::limits::*;
+use rayos_base::tenant::Tenant;
+use rayos_base::time::Duration;
+use rayos_base::token_bucket::TokenBucket;
+
+/// A class of devices with separate counters.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Device {
+    Gpu,
+    Network,
+    Block,
+    Input,
+    Console,
+}
+
+impl Device {
+    pub const ALL: [Self; 5] = [
+        Self::Gpu,
+        Self::Network,
+        Self::Block,
+        Self::Input,
+        Self::Console,
+    ];
+
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Gpu => "gpu",
+            Self::Network => "network",
+            Self::Block => "block",
+            Self::Input => "input",
+            Self::Console => "console",
+        }
+    }
+
+    pub(super) const fn index(self) -> usize {
+        self as usize
+    }
+}
+
+/// One quota.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Resource {
+    /// Bytes of display memory.
+    GpuMemory,
+    /// Pending GPU commands.
+    GpuQueue,
+    /// Received bytes per second.
+    NetworkIn,
+    /// Sent bytes per second.
+    NetworkOut,
+    /// Addressable bytes of a disk.
+    BlockSpace,
+    /// Reads per second.
+    BlockReads,
+    /// Writes per second.
+    BlockWrites,
+    /// Pending disk requests.
+    BlockRequests,
+    /// Pending input events.
+    InputQueue,
+}
+
+/// How a quota is enforced.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Measure {
+    /// Usage that is taken and released.
+    Held,
+    /// A rate per second.
+    Rate,
+    /// An upper bound; nothing is used up.
+    Bound,
+}
+
+impl Resource {
+    pub const ALL: [Self; 9] = [
+        Self::GpuMemory,
+        Self::GpuQueue,
+        Self::NetworkIn,
+        Self::NetworkOut,
+        Self::BlockSpace,
+        Self::BlockReads,
+        Self::BlockWrites,
+        Self::BlockRequests,
+        Self::InputQueue,
+    ];
+
+    /// The names, for the command catalog.
+    pub const NAMES: [&'static str; Self::ALL.len()] = names!(Self::ALL);
+
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::GpuMemory => "gpu-memory",
+            Self::GpuQueue => "gpu-queue",
+            Self::NetworkIn => "network-in",
+            Self::NetworkOut => "network-out",
+            Self::BlockSpace => "block-space",
+            Self::BlockReads => "block-reads",
+            Self::BlockWrites => "block-writes",
+            Self::BlockRequests => "block-requests",
+            Self::InputQueue => "input-queue",
+        }
+    }
+
+    pub fn parse(name: &str) -> Option<Self> {
+        Self::ALL
+            .into_iter()
+            .find(|resource| resource.name() == name)
+    }
+
+    pub const fn device(self) -> Device {
+        match self {
+            Self::GpuMemory | Self::GpuQueue => Device::Gpu,
+            Self::NetworkIn | Self::NetworkOut => Device::Network,
+            Self::BlockSpace | Self::BlockReads | Self::BlockWrites | Self::BlockRequests => {
+                Device::Block
+            }
+            Self::InputQueue => Device::Input,
+        }
+    }
+
+    pub const fn measure(self) -> Measure {
+        match self {
+            Self::GpuMemory | Self::GpuQueue | Self::BlockRequests | Self::InputQueue => {
+                Measure::Held
+            }
+            Self::NetworkIn | Self::NetworkOut | Self::BlockReads | Self::BlockWrites => {
+                Measure::Rate
+            }
+            Self::BlockSpace => Measure::Bound,
+        }
+    }
+
+    /// The unit of the limit.
+    pub const fn unit(self) -> &'static str {
+        match self {
+            Self::GpuMemory | Self::BlockSpace => "bytes",
+            Self::NetworkIn | Self::NetworkOut => "bytes/s",
+            Self::BlockReads => "reads/s",
+            Self::BlockWrites => "writes/s",
+            Self::GpuQueue => "commands",
+            Self::BlockRequests => "requests",
+            Self::InputQueue => "events",
+        }
+    }
+
+    /// The default limit; the kernel has none.
+    pub fn default_limit(self, tenant: Tenant) -> Option<u64> {
+        let limit = match self {
+            Self::GpuMemory => GPU_TENANT_BYTES,
+            Self::GpuQueue => GPU_TENANT_COMMANDS_MAX,
+            Self::NetworkIn | Self::NetworkOut => NETWORK_TENANT_BYTES_PER_S,
+            Self::BlockSpace => BLOCK_TENANT_BYTES,
+            Self::BlockReads => BLOCK_TENANT_READS_PER_S,
+            Self::BlockWrites => BLOCK_TENANT_WRITES_PER_S,
+            Self::BlockRequests => BLOCK_TENANT_REQUESTS_MAX,
+            Self::InputQueue => INPUT_TENANT_EVENTS_MAX,
+        };
+        (tenant != Tenant::KERNEL).then_some(limit as u64)
+    }
+
+    /// A token bucket for `limit` per second with a short burst.
+    pub(super) fn bucket(self, limit: u64) -> TokenBucket {
+        let least = match self {
+            // With segmentation offload one frame has up to 64 KiB.
+            Self::NetworkIn | Self::NetworkOut => NETWORK_BURST_BYTES_MIN,
+            _ => 1,
+        };
+        let share = u128::from(limit) * u128::from(BURST.as_millis()) / 1_000;
+        let share = u64::try_from(share).unwrap_or(u64::MAX);
+        TokenBucket::new(limit, share.max(least))
+    }
+
+    pub(super) const fn index(self) -> usize {
+        self as usize
+    }
+}
+
+/// The burst: what an idle tenant may use at once.
+const BURST: Duration = Duration::from_millis(20);
+
+/// Two of the longest frames.
+const NETWORK_BURST_BYTES_MIN: u64 = 128 * 1024;

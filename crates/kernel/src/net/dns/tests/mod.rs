@@ -1,6 +1,0 @@
-//! Tests of the resolver against servers that a test plays.
-
-mod hostile;
-mod messages;
-mod promises;
-pub mod rig;

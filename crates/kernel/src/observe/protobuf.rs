@@ -1,0 +1,191 @@
+//! Writes protocol buffers into bounded memory.
+//!
+//! Invariant: a field is written as a whole or not at all, so after `Full` the bytes
+//! are still a valid message, and the writer can go on with something shorter.
+
+use rayos_base::fixed::Full;
+
+/// Bytes of the longest varint.
+const VARINT_MAX: usize = 10;
+/// Bytes that may stand in front of a message, for its length.
+const LENGTH_MAX: usize = 5;
+
+/// How the value of a field is stored.
+#[derive(Clone, Copy)]
+enum Wire {
+    Varint = 0,
+    Fixed64 = 1,
+    Bytes = 2,
+}
+
+pub struct Writer<'a> {
+    bytes: &'a mut [u8],
+    len: usize,
+    /// Bytes that may be written now: the rest is for the lengths of the messages around.
+    room: usize,
+}
+
+impl<'a> Writer<'a> {
+    pub const fn new(bytes: &'a mut [u8]) -> Self {
+        let (len, room) = (0, bytes.len());
+        Self { bytes, len, room }
+    }
+
+    pub fn written(&self) -> &[u8] {
+        &self.bytes[..self.len]
+    }
+
+    /// Fields of the types `uint32`, `uint64`, `bool` and `enum`, and of `int64` by `as u64`.
+    pub fn uint(&mut self, field: u32, value: u64) -> Result<(), Full> {
+        self.whole(|out| {
+            out.key(field, Wire::Varint)?;
+            out.varint(value)
+        })
+    }
+
+    /// Fields of the type `fixed64`, and of `double` by `f64::to_bits`.
+    pub fn fixed64(&mut self, field: u32, value: u64) -> Result<(), Full> {
+        self.whole(|out| {
+            out.key(field, Wire::Fixed64)?;
+            out.put(&value.to_le_bytes())
+        })
+    }
+
+    pub fn bytes(&mut self, field: u32, value: &[u8]) -> Result<(), Full> {
+        self.message(field, |out| out.put(value))
+    }
+
+    pub fn text(&mut self, field: u32, value: &str) -> Result<(), Full> {
+        self.bytes(field, value.as_bytes())
+    }
+
+    /// A repeated field of numbers in its packed form.
+    pub fn packed(
+        &mut self,
+        field: u32,
+        values: impl IntoIterator<Item = u64>,
+    ) -> Result<(), Full> {
+        self.message(field, |out| {
+            values.into_iter().try_for_each(|value| out.varint(value))
+        })
+    }
+
+    /// A message within this one; `fill` writes its fields. It may go on after `Full`: what it
+    /// has written by then fits.
+    pub fn message(
+        &mut self,
+        field: u32,
+        fill: impl FnOnce(&mut Self) -> Result<(), Full>,
+    ) -> Result<(), Full> {
+        self.whole(|out| {
+            out.key(field, Wire::Bytes)?;
+            let (start, room) = (out.len, out.room);
+            out.room = room.saturating_sub(LENGTH_MAX);
+            let filled = fill(out);
+            out.room = room;
+            filled?;
+            // The length stands in front, but is known only now.
+            let end = out.len;
+            out.varint((end - start) as u64)?;
+            out.bytes[start..out.len].rotate_right(out.len - end);
+            Ok(())
+        })
+    }
+
+    /// Takes back what `fill` has written if not all of it fits.
+    fn whole(&mut self, fill: impl FnOnce(&mut Self) -> Result<(), Full>) -> Result<(), Full> {
+        let start = self.len;
+        fill(self).inspect_err(|_| self.len = start)
+    }
+
+    fn key(&mut self, field: u32, wire: Wire) -> Result<(), Full> {
+        self.varint(u64::from(field) << 3 | wire as u64)
+    }
+
+    fn varint(&mut self, mut value: u64) -> Result<(), Full> {
+        let mut bytes = [0; VARINT_MAX];
+        let mut len = 0;
+        while value >= 0x80 {
+            bytes[len] = value as u8 | 0x80;
+            value >>= 7;
+            len += 1;
+        }
+        bytes[len] = value as u8;
+        self.put(&bytes[..=len])
+    }
+
+    fn put(&mut self, bytes: &[u8]) -> Result<(), Full> {
+        let end = self.len + bytes.len();
+        let place = self.bytes[..self.room].get_mut(self.len..end);
+        place.ok_or(Full)?.copy_from_slice(bytes);
+        self.len = end;
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The examples of the specification's page on encoding.
+    #[test]
+    fn the_bytes_are_those_of_the_specification() {
+        let mut bytes = [0xa5; 64];
+        let mut out = Writer::new(&mut bytes);
+        out.uint(1, 150).unwrap();
+        out.text(2, "testing").unwrap();
+        out.message(3, |out| out.uint(1, 150)).unwrap();
+        out.packed(6, [3, 270, 86_942]).unwrap();
+        out.fixed64(7, 1.0_f64.to_bits()).unwrap();
+        let expected = [
+            &b"\x08\x96\x01"[..],
+            b"\x12\x07testing",
+            b"\x1a\x03\x08\x96\x01",
+            b"\x32\x06\x03\x8e\x02\x9e\xa7\x05",
+            b"\x39\x00\x00\x00\x00\x00\x00\xf0\x3f",
+        ];
+        assert_eq!(out.written(), expected.concat());
+    }
+
+    #[test]
+    fn a_long_message_has_a_long_length() {
+        let mut bytes = [0; 400];
+        let mut out = Writer::new(&mut bytes);
+        out.message(1, |out| out.bytes(2, &[7; 300])).unwrap();
+        assert_eq!(out.written()[..6], [0x0a, 0xaf, 0x02, 0x12, 0xac, 0x02]);
+        assert_eq!(out.written()[6..], [7; 300]);
+    }
+
+    #[test]
+    fn what_does_not_fit_leaves_no_trace() {
+        for room in 0..20 {
+            let mut bytes = std::vec![0; room];
+            let mut out = Writer::new(&mut bytes);
+            let written = out.message(1, |out| {
+                out.text(1, "twelve bytes")?;
+                out.uint(2, u64::MAX)
+            });
+            assert_eq!((written, out.written().len()), (Err(Full), 0), "{room}");
+            assert_eq!(out.uint(1, 1).is_ok(), room >= 2);
+        }
+    }
+
+    #[test]
+    fn a_list_is_as_long_as_there_is_room() {
+        for room in 20..400 {
+            let mut bytes = std::vec![0; room];
+            let mut out = Writer::new(&mut bytes);
+            let mut listed = 0;
+            let written = out.message(1, |out| {
+                while out.text(2, "item").is_ok() {
+                    listed += 1;
+                }
+                Ok(())
+            });
+            assert_eq!(written, Ok(()), "{room}");
+            let head = if listed * 6 < 128 { 2 } else { 3 };
+            assert_eq!(out.written().len(), head + listed * 6);
+            assert!(listed * 6 + 1 + LENGTH_MAX + LENGTH_MAX + 6 >= room);
+        }
+    }
+}

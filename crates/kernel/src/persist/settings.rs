@@ -1,0 +1,191 @@
+//! Keeps what subsystems save on the disk in use, for the next boot.
+//!
+//! All of it goes to the log as one copy in several parts; the newest copy that is there whole counts. So a power cut
+//! never leaves a machine without its network, or a port forward without its firewall rule.
+
+use crate::storage::Storage;
+use crate::subsystem::{Around, Entry, Saved, Subsystem};
+use alloc::boxed::Box;
+use alloc::collections::VecDeque;
+use alloc::vec::Vec;
+use rayos_base::disk::SECTOR_BYTES;
+use rayos_base::log::Level;
+use rayos_base::measurement::Visit;
+use rayos_base::time::{Duration, Instant};
+use rayos_wal::LogArea;
+
+pub const ENTRY: Entry = Entry {
+    logs: &[LOG],
+    ..Entry::of(|_| Box::<SettingsKeeper>::default())
+};
+
+const LOG: LogArea = LogArea::small("settings", 24, 1);
+const PART_BYTES: usize = 4096;
+/// Bits in the first byte of a part.
+const FIRST: u8 = 1;
+const LAST: u8 = 2;
+/// Without it, the copy is from a kernel that saved only the list of virtual machines.
+const NAMED: u8 = 4;
+/// A script of many changes does not write a copy for each.
+const WRITE_EVERY: Duration = Duration::from_millis(250);
+/// The log must hold the old copy until the new one is whole, and gives up a part of itself at a time.
+const COPIES_IN_LOG: u64 = 4;
+
+counters! {
+    /// What became of changed settings.
+    struct SaveCounters: "settings" {
+        /// Times that the settings were written to the disk.
+        saves,
+        /// Times that they were too large for it.
+        saves_refused,
+    }
+}
+
+#[derive(Default)]
+struct SettingsKeeper {
+    /// What the disk has or is getting, including lists that only a newer kernel knows.
+    saved: Saved,
+    /// The log is open, and subsystems have got its lists.
+    is_restored: bool,
+    is_too_large: bool,
+    not_before: Instant,
+    unwritten: VecDeque<Vec<u8>>,
+    partial: Option<Vec<u8>>,
+    counters: SaveCounters,
+}
+
+impl SettingsKeeper {
+    fn learn(&mut self, record: &[u8]) {
+        let Some((marks, part)) = record.split_first() else {
+            return;
+        };
+        if marks & FIRST != 0 {
+            self.partial = Some(Vec::new());
+        }
+        self.partial
+            .iter_mut()
+            .for_each(|it| it.extend_from_slice(part));
+        if let Some(bytes) = self.partial.take_if(|_| marks & LAST != 0) {
+            self.saved = match marks & NAMED {
+                0 => Saved([("machines".into(), bytes)].into()),
+                _ => postcard::from_bytes(&bytes).unwrap_or_default(),
+            };
+        }
+    }
+
+    /// Says whether the log is open.
+    fn step_log(&mut self, around: &mut Around) -> bool {
+        let (now, storage) = (around.now(), around.get_mut::<Storage>());
+        let log = storage.step_log(&LOG, now, &mut |_, record| self.learn(record));
+        let Some(log) = log.filter(|it| it.is_open()) else {
+            if core::mem::take(&mut self.is_restored) {
+                (self.saved, self.unwritten) = Default::default();
+            }
+            return false;
+        };
+        // What a busy log does not take is tried again in the next tick.
+        while self
+            .unwritten
+            .front()
+            .is_some_and(|it| log.append_newest(it).is_ok())
+        {
+            self.unwritten.pop_front();
+        }
+        true
+    }
+
+    fn collect(&mut self, around: &Around) {
+        let mut saved = self.saved.clone();
+        around.subsystems().for_each(|it| it.save(&mut saved));
+        let Some(logs) = around
+            .get::<Storage>()
+            .home
+            .logs()
+            .filter(|_| saved != self.saved)
+        else {
+            return;
+        };
+        let (bytes, log) = (
+            postcard::to_allocvec(&saved).unwrap_or_default(),
+            logs.get(&LOG).view(),
+        );
+        if bytes.len() as u64 * log.copies * COPIES_IN_LOG > log.area_sectors * SECTOR_BYTES as u64
+        {
+            self.counters.saves_refused += 1;
+            if !core::mem::replace(&mut self.is_too_large, true) {
+                let text =
+                    format_args!("not saved: the disk is too small for so many rules and machines");
+                around.note(Level::Error, "settings", text);
+            }
+            return;
+        }
+        let last = bytes.len().saturating_sub(1) / PART_BYTES;
+        let marks = |index| [NAMED + u8::from(index == 0) * FIRST + u8::from(index == last) * LAST];
+        let parts = bytes.chunks(PART_BYTES).enumerate();
+        self.unwritten = parts
+            .map(|(index, part)| [&marks(index), part].concat())
+            .collect();
+        (self.saved, self.is_too_large) = (saved, false);
+        self.counters.saves += 1;
+    }
+}
+
+impl Subsystem for SettingsKeeper {
+    fn step(&mut self, around: &mut Around) {
+        if !self.step_log(around) {
+            return;
+        }
+        // Networks name cards.
+        if !self.is_restored && around.machine.are_devices_started() {
+            around.each(|it, around| it.restore(around, &self.saved));
+            (self.is_restored, around.is_unsaved) = (true, true);
+        }
+        if self
+            .next_deadline(around)
+            .is_some_and(|due| due <= around.now())
+        {
+            (around.is_unsaved, self.not_before) = (false, around.now() + WRITE_EVERY);
+            self.collect(around);
+            self.step_log(around);
+        }
+    }
+
+    fn next_deadline(&self, around: &Around) -> Option<Instant> {
+        (around.is_unsaved && self.is_restored && self.unwritten.is_empty())
+            .then_some(self.not_before)
+    }
+
+    fn is_at_rest(&self, _: &Around) -> bool {
+        true
+    }
+
+    fn settle(&mut self) {
+        self.not_before = Instant::ZERO;
+    }
+
+    fn is_settled(&self, around: &Around) -> bool {
+        let logs = around.get::<Storage>().home.logs();
+        let is_safe = self.unwritten.is_empty() && logs.is_none_or(|it| it.get(&LOG).is_safe());
+        !self.is_restored || !around.is_unsaved && is_safe
+    }
+
+    fn visit_measurements(&self, _: &Around, visit: &mut Visit<'_>) {
+        self.counters.visit(&[], visit);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_list_of_an_older_kernel_counts_until_a_newer_copy_is_whole() {
+        let mut keeper = SettingsKeeper::default();
+        for record in [&[FIRST, 7][..], &[LAST, 8], &[NAMED | FIRST, 1, 1, b'a']] {
+            keeper.learn(record);
+        }
+        assert_eq!(keeper.saved.0, [("machines".into(), [7, 8].into())].into());
+        keeper.learn(&[NAMED | LAST, 1, 9]);
+        assert_eq!(keeper.saved.0, [("a".into(), [9].into())].into());
+    }
+}

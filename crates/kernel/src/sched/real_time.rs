@@ -1,0 +1,242 @@
+//! Runs real-time tasks as threads on this machine's cores.
+//!
+//! The thread of a deleted task becomes an ordinary one, notices that, and ends.
+
+use super::thread_metric;
+use crate::sched::hierarchy::Hierarchy;
+use crate::sched::spawn::{Spawn, prepare, spawn};
+use crate::sched::table::{CURRENT, State, THREADS};
+use crate::sched::threads::{CORES, PRIORITY_LOW, enqueue, notify, reschedule, unpark};
+use crate::sched::{isolation, jobs};
+use alloc::boxed::Box;
+use alloc::vec::Vec;
+use core::hint::black_box;
+use core::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use rayos_base::limits::{LARGE_STACK_BYTES, STACK_BYTES};
+use rayos_base::prng::Prng;
+use rayos_base::tenant::Tenant;
+use rayos_base::time::Duration;
+use rayos_platform::arch::{clock, core_local};
+use rayos_realtime::schedule::Schedule;
+use rayos_realtime::spec::{Nanos, Resource, Spec, Work};
+use rayos_realtime::task::{Miss, Statistics, Task};
+use rayos_realtime::{RealTimeCores, TaskId};
+use x86_64::instructions::interrupts::without_interrupts;
+
+pub(super) const NO_THREAD: &str = "cannot start a thread; see limits and mem";
+/// From the creation of a task to its first period, so that its thread is ready by then.
+const START_AFTER: Nanos = 1_000_000;
+
+/// Threads of a load end when this changes.
+static LOAD: AtomicUsize = AtomicUsize::new(0);
+
+/// The cores of this machine.
+pub struct Cores;
+
+impl RealTimeCores for Cores {
+    fn create(&self, id: TaskId, name: &str, spec: Spec) -> Result<(), &'static str> {
+        let start = |entry: fn(usize), stack_bytes| {
+            let wanted = Spawn {
+                name,
+                priority: PRIORITY_LOW,
+                pinned_to: Some(id.core),
+                entry,
+                argument: 0,
+                stack_bytes,
+            };
+            prepare(wanted, Some(id.index))
+                .map(Some)
+                .map_err(|_| NO_THREAD)
+        };
+        let thread = match spec.work {
+            Work::Periodic => start(run_periodic, STACK_BYTES)?,
+            Work::Service => start(run_service, STACK_BYTES)?,
+            Work::Tenant => {
+                start(jobs::run, LARGE_STACK_BYTES)?.inspect(|it| jobs::add_task(*it, id))
+            }
+            Work::Group => None,
+        };
+        let task = Box::new(Task::new(id.index, spec, thread.map(|it| it.slot())));
+        edit(id.core, |policy| {
+            if let Some(schedule) = &mut policy.schedule {
+                schedule.insert(task, now() + START_AFTER);
+            }
+        });
+        thread.into_iter().for_each(unpark);
+        Ok(())
+    }
+
+    fn change(&self, id: TaskId, spec: Spec) {
+        edit(id.core, |policy| {
+            if let Some(schedule) = &mut policy.schedule
+                && let Some(mut task) = schedule.remove(id.index, now())
+            {
+                task.spec = spec;
+                schedule.insert(task, now() + START_AFTER);
+            }
+        });
+    }
+
+    fn delete(&self, id: TaskId) {
+        // It is freed outside of the lock.
+        let _task = CORES[id.core].queue.with(|queue| {
+            let task = queue.policy.schedule.as_mut()?.remove(id.index, now())?;
+            if let Some(slot) = task.slot.filter(|slot| is_thread_of(id, *slot)) {
+                THREADS[slot].set_task(None);
+                if THREADS[slot].state() == State::Ready {
+                    enqueue(id.core, queue, slot, clock::now());
+                }
+            }
+            Some(task)
+        });
+        edit(id.core, |_| {});
+        jobs::retire(id);
+    }
+
+    fn assign(&self, id: TaskId, tenant: Option<Tenant>) {
+        jobs::assign(id, tenant);
+    }
+
+    fn statistics(&self, id: TaskId) -> Option<Statistics> {
+        CORES[id.core].queue.with(|queue| {
+            let task = queue.policy.schedule.as_ref()?.task(id.index)?;
+            let is_alive = task.slot.is_none_or(|slot| is_thread_of(id, slot));
+            is_alive.then(|| task.statistics.clone())
+        })
+    }
+
+    fn take_miss(&self, core: usize) -> Option<Miss> {
+        CORES[core]
+            .queue
+            .with(|queue| queue.policy.schedule.as_mut()?.take_miss())
+    }
+
+    fn isolate(&self, core: usize, is_isolated: bool) {
+        edit(core, |policy| {
+            policy.is_isolated = is_isolated;
+            isolation::set(core, is_isolated);
+        });
+        isolation::wake_exiles(core);
+    }
+
+    fn load(&self, core: Option<usize>) -> Result<(), &'static str> {
+        let argument = LOAD.fetch_add(1, Relaxed) + 1;
+        for entry in [load_processor, load_heap]
+            .into_iter()
+            .filter(|_| core.is_some())
+        {
+            let wanted = Spawn {
+                name: "load",
+                priority: PRIORITY_LOW,
+                pinned_to: core,
+                entry,
+                argument,
+                stack_bytes: STACK_BYTES,
+            };
+            spawn(wanted).map_err(|_| NO_THREAD)?;
+        }
+        Ok(())
+    }
+
+    fn measure(&self, test: usize, span: Duration) -> Result<u64, &'static str> {
+        thread_metric::run(test, span)
+    }
+}
+
+fn now() -> Nanos {
+    clock::now().as_nanos()
+}
+
+/// After a panic, the slot may be another thread's.
+fn is_thread_of(id: TaskId, slot: usize) -> bool {
+    let thread = &THREADS[slot];
+    let is_alive = !matches!(thread.state(), State::Ended | State::Free | State::Claimed);
+    is_alive && thread.task() == Some(id.index as u8) && thread.home.load(Relaxed) == id.core
+}
+
+/// Changes a core's policy, which has a schedule meanwhile and keeps it only if it needs one.
+fn edit(core: usize, change: impl FnOnce(&mut Hierarchy)) {
+    // The heap is not used under the lock.
+    let mut spare = Some(Box::<Schedule>::default());
+    let _unused = CORES[core].queue.with(|queue| {
+        let policy = &mut queue.policy;
+        policy.schedule = policy.schedule.take().or_else(|| spare.take());
+        change(policy);
+        policy.take_unused()
+    });
+    without_interrupts(|| notify(core));
+}
+
+/// Calls the schedule as the running task; `None` if that was deleted.
+fn ask<R>(call: impl FnOnce(&mut Schedule, usize, Nanos) -> R) -> Option<R> {
+    without_interrupts(|| {
+        let core = core_local::index();
+        CORES[core].queue.with(|queue| {
+            let index = THREADS[CURRENT[core].load(Relaxed)].task()?;
+            Some(call(queue.policy.schedule.as_mut()?, index.into(), now()))
+        })
+    })
+}
+
+/// The same for calls after which the task may have to wait.
+fn wait(call: impl FnOnce(&mut Schedule, usize, Nanos)) {
+    without_interrupts(|| {
+        ask(call);
+        reschedule();
+    });
+}
+
+fn run_periodic(_: usize) {
+    while let Some(job) = ask(Schedule::begin) {
+        if let Some(spec) = job {
+            if spec.resource.is_some() {
+                wait(|schedule, index, now| schedule.request(index, spec.hold, now));
+            }
+            if let Some(Resource::Lock(_)) = spec.resource {
+                compute(spec.hold);
+                wait(|schedule, index, _| schedule.release(index));
+            }
+            compute(spec.run);
+        }
+        wait(Schedule::finish);
+    }
+}
+
+/// A message says how long to compute.
+fn run_service(_: usize) {
+    while let Some(message) = ask(|schedule, index, _| schedule.receive(index)) {
+        message.into_iter().for_each(compute);
+        wait(|schedule, index, _| schedule.release(index));
+    }
+}
+
+/// Keeps the processor busy until the job has had this much of it, or is dropped.
+fn compute(total: Nanos) {
+    let used = || ask(|schedule, index, now| schedule.used(index, now)).flatten();
+    while used().is_some_and(|used| used < total) {
+        spin();
+    }
+}
+
+fn spin() {
+    (0..100_u32).for_each(|round| _ = black_box(round));
+}
+
+fn load_processor(load: usize) {
+    while LOAD.load(Relaxed) == load {
+        spin();
+    }
+}
+
+/// Replaces one of 16 blocks of up to 64 KiB, and fills it.
+fn load_heap(load: usize) {
+    let mut prng = Prng::new(1);
+    let mut blocks: [Vec<u8>; 16] = Default::default();
+    while LOAD.load(Relaxed) == load {
+        let (mut block, bytes) = (Vec::new(), 16 << prng.below(13));
+        if block.try_reserve_exact(bytes).is_ok() {
+            block.resize(bytes, 1);
+        }
+        blocks[prng.below(16) as usize] = black_box(block);
+    }
+}

@@ -1,0 +1,207 @@
+//! The eight tests of Thread-Metric, written after the suite's description.
+//!
+//! One test runs at a time, on one core, above all other ordinary threads.
+
+use super::real_time::NO_THREAD;
+use crate::sched::semaphore::{Mailbox, Semaphore};
+use crate::sched::{
+    PRIORITY_WATCHDOG, Spawn, ThreadId, isolation, park, sleep_until, spawn, unpark, yield_now,
+};
+use alloc::vec::Vec;
+use core::hint::black_box;
+use core::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering::Relaxed};
+use rayos_base::limits::STACK_BYTES;
+use rayos_base::sync::IrqLock;
+use rayos_base::time::Duration;
+use rayos_platform::arch::{apic, clock, core_local, interrupts};
+
+const PLAYERS_MAX: usize = 5;
+
+struct Test {
+    /// Of its threads.
+    priorities: &'static [u8],
+    /// Gets the number of the thread.
+    body: fn(usize),
+    handler: fn(usize),
+    /// The threads whose rounds are the result.
+    counted: usize,
+}
+
+const fn test(priorities: &'static [u8], body: fn(usize)) -> Test {
+    Test {
+        priorities,
+        body,
+        handler: |_| {},
+        counted: priorities.len(),
+    }
+}
+
+/// In the order of `THREAD_METRIC`.
+static TESTS: [Test; rayos_realtime::THREAD_METRIC.len()] = [
+    test(&[0], basic),
+    test(&[0; 5], |own| repeat(own, yield_now)),
+    test(&[0, 1, 2, 3, 4], preemptive),
+    Test {
+        handler: |_| SEMAPHORE.give(),
+        ..test(&[0], interrupt)
+    },
+    Test {
+        handler: |_| resume(1),
+        counted: 1,
+        ..test(&[0, 1], interrupt_preemption)
+    },
+    test(&[0], message),
+    test(&[0], synchronization),
+    test(&[0], |own| {
+        repeat(own, || drop(black_box(Vec::<u8>::with_capacity(128))))
+    }),
+];
+
+static IS_RUNNING: AtomicBool = AtomicBool::new(false);
+static SPAN: AtomicU64 = AtomicU64::new(0);
+static VECTOR: AtomicU8 = AtomicU8::new(0);
+static ROUNDS: [AtomicU64; PLAYERS_MAX] = [const { AtomicU64::new(0) }; _];
+static PLAYERS: IrqLock<[Option<ThreadId>; PLAYERS_MAX]> = IrqLock::new([None; _]);
+static SEMAPHORE: Semaphore = Semaphore::new(0);
+static ENDED: Semaphore = Semaphore::new(0);
+static RESULT: Mailbox<Result<u64, &str>, 1> = Mailbox::new();
+
+/// Only the worker for long jobs calls it, so tests do not overlap.
+pub fn run(test: usize, span: Duration) -> Result<u64, &'static str> {
+    let core = isolation::last_shared_core();
+    let vector = interrupts::allocate("thread-metric", None, core, TESTS[test].handler, 0);
+    let vector = vector.ok_or("no interrupt vector is free")?;
+    VECTOR.store(vector, Relaxed);
+    SPAN.store(span.as_nanos(), Relaxed);
+    let reporter = start(
+        core,
+        PLAYERS_MAX as u8,
+        |test| RESULT.send(report(&TESTS[test])),
+        test,
+    );
+    let result = reporter.ok_or(NO_THREAD).and_then(|_| RESULT.receive());
+    interrupts::release(vector);
+    result
+}
+
+fn start(core: usize, priority: u8, entry: fn(usize), argument: usize) -> Option<ThreadId> {
+    let priority = PRIORITY_WATCHDOG + 1 + priority;
+    spawn(Spawn {
+        name: "thread-metric",
+        priority,
+        pinned_to: Some(core),
+        entry,
+        argument,
+        stack_bytes: STACK_BYTES,
+    })
+    .ok()
+}
+
+/// Runs above the threads of the test, which therefore stand still while it counts.
+fn report(test: &Test) -> Result<u64, &'static str> {
+    let count = test.priorities.len();
+    let players = core::array::from_fn(|own| {
+        start(
+            core_local::index(),
+            *test.priorities.get(own)?,
+            test.body,
+            own,
+        )
+    });
+    PLAYERS.with(|all| *all = players);
+    ROUNDS.iter().for_each(|rounds| rounds.store(0, Relaxed));
+    let is_complete = players.iter().flatten().count() == count;
+    IS_RUNNING.store(is_complete, Relaxed);
+    let begun = clock::now();
+    sleep_until(begun + Duration::from_nanos(SPAN.load(Relaxed)));
+    let took = clock::now().since(begun);
+    let rounds = ROUNDS.each_ref().map(|rounds| rounds.load(Relaxed));
+    IS_RUNNING.store(false, Relaxed);
+    (0..count).for_each(resume);
+    players.iter().flatten().for_each(|_| ENDED.take());
+    // The suite allows a difference of 1. Here a thread also loses its turn when the machine stalls for a time slice.
+    let is_even = rounds[..count]
+        .iter()
+        .all(|it| it.abs_diff(rounds[0]) <= 1 + took.as_millis() / 10);
+    match (is_complete, is_even) {
+        (false, _) => Err(NO_THREAD),
+        (_, false) => {
+            Err("the threads did not run in turn; delete the real-time tasks of the last core")
+        }
+        _ => Ok(rounds[..test.counted].iter().sum::<u64>() * 1_000_000 / took.as_micros().max(1)),
+    }
+}
+
+fn repeat(own: usize, mut round: impl FnMut()) {
+    let rounds = &ROUNDS[own];
+    while IS_RUNNING.load(Relaxed) {
+        round();
+        rounds.store(rounds.load(Relaxed) + 1, Relaxed);
+    }
+    ENDED.give();
+}
+
+fn resume(player: usize) {
+    if let Some(thread) = PLAYERS.with(|players| *players.get(player)?) {
+        unpark(thread);
+    }
+}
+
+fn basic(own: usize) {
+    let words = [const { AtomicU64::new(0) }; 1024];
+    repeat(own, || {
+        let round = ROUNDS[own].load(Relaxed);
+        for word in black_box(&words) {
+            word.store(
+                word.load(Relaxed).wrapping_add(round) ^ word.load(Relaxed),
+                Relaxed,
+            );
+        }
+    });
+}
+
+fn preemptive(own: usize) {
+    repeat(own, || {
+        if own > 0 {
+            park();
+        }
+        resume(own + 1);
+    });
+}
+
+fn interrupt(own: usize) {
+    repeat(own, || {
+        apic::send_to_self(VECTOR.load(Relaxed));
+        SEMAPHORE.take();
+    });
+}
+
+fn interrupt_preemption(own: usize) {
+    if own == 1 {
+        return repeat(own, park);
+    }
+    repeat(own, || {
+        let before = ROUNDS[1].load(Relaxed);
+        apic::send_to_self(VECTOR.load(Relaxed));
+        // Unlike a trap, the interrupt may come some instructions later.
+        while ROUNDS[1].load(Relaxed) == before && IS_RUNNING.load(Relaxed) {}
+    });
+}
+
+fn message(own: usize) {
+    let mailbox = Mailbox::<u128, 8>::new();
+    let mut number = 0;
+    repeat(own, || {
+        number += 1;
+        black_box(&mailbox).send(number);
+        invariant!(mailbox.receive() == number, "a message has changed");
+    });
+}
+
+fn synchronization(own: usize) {
+    let semaphore = Semaphore::new(1);
+    repeat(own, || {
+        black_box(&semaphore).take();
+        semaphore.give();
+    });
+}

@@ -1,0 +1,130 @@
+//! The sector that tells the boot loader which kernel to load.
+//!
+//! The loader reads it, too (`xtask/src/image/slots.rs`). It begins a trial once, and marks it as failed if it finds
+//! it begun. So only a kernel that confirms itself is loaded a second time.
+//! Invariant: the slot of `good` is never written.
+
+use super::package::Package;
+use alloc::string::String;
+use alloc::vec::Vec;
+use rayos_base::digest::Digest;
+use rayos_base::disk::SECTOR_BYTES;
+
+const MAGIC: &[u8; 16] = b"RAYOS UPDATES 1\0";
+/// Where the header of a partition table has the disk's GUID. A new installation has another.
+const GUID_AT: usize = 56;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum Trial {
+    #[default]
+    None,
+    /// For the next boot.
+    Waiting,
+    Begun,
+    Failed,
+}
+
+/// A kernel on the disk; without bytes, the one that was installed.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Slot {
+    pub sector: u64,
+    pub bytes: u64,
+    /// Of its code, as in the event log.
+    pub code: Digest,
+    pub name: String,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct BootState {
+    guid: [u8; 16],
+    pub trial: Trial,
+    /// The node had an address when the update was installed, so the new kernel is not ready without one.
+    pub needs_address: bool,
+    pub good: Slot,
+    pub new: Slot,
+}
+
+const SLOTS_AT: usize = 40;
+const SLOT_BYTES: usize = 16 + 32 + Package::NAME_BYTES;
+
+impl BootState {
+    /// A sector that is not of this installation says that there was no update yet.
+    pub fn parse(table_header: &[u8], sector: &[u8]) -> Option<Self> {
+        let guid = *table_header.get(GUID_AT..)?.first_chunk()?;
+        if sector.get(..32)? != [*MAGIC, guid].as_flattened() {
+            return Some(Self {
+                guid,
+                ..Self::default()
+            });
+        }
+        let slot = |index: usize| {
+            let (first, rest) = sector
+                .get(SLOTS_AT + index * SLOT_BYTES..)?
+                .split_first_chunk()?;
+            let (bytes, rest) = rest.split_first_chunk()?;
+            let (code, rest) = rest.split_first_chunk()?;
+            Some(Slot {
+                sector: u64::from_le_bytes(*first),
+                bytes: u64::from_le_bytes(*bytes),
+                code: *code,
+                name: Package::name_of(rest.first_chunk()?),
+            })
+        };
+        let trials = [Trial::None, Trial::Waiting, Trial::Begun, Trial::Failed];
+        Some(Self {
+            guid,
+            trial: trials
+                .get(usize::from(*sector.get(32)?))
+                .copied()
+                .unwrap_or(Trial::Failed),
+            needs_address: *sector.get(33)? != 0,
+            good: slot(0)?,
+            new: slot(1)?,
+        })
+    }
+
+    pub fn emit(&self) -> Vec<u8> {
+        let mut sector = [
+            &MAGIC[..],
+            &self.guid,
+            &[self.trial as u8, self.needs_address.into()],
+        ]
+        .concat();
+        for (index, slot) in [&self.good, &self.new].into_iter().enumerate() {
+            sector.resize(SLOTS_AT + index * SLOT_BYTES, 0);
+            sector.extend(
+                [slot.sector, slot.bytes]
+                    .map(u64::to_le_bytes)
+                    .as_flattened(),
+            );
+            sector.extend(slot.code.iter().chain(slot.name.as_bytes()));
+        }
+        sector.resize(SECTOR_BYTES, 0);
+        sector
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_state_belongs_to_one_installation() {
+        let mut state = BootState::parse(&[7; 512], &[0; 512]).unwrap();
+        state.trial = Trial::Waiting;
+        state.new = Slot {
+            sector: 9,
+            bytes: 5,
+            code: [3; 32],
+            name: "x".repeat(Package::NAME_BYTES),
+        };
+        let sector = state.emit();
+        // What the loader reads.
+        assert_eq!((sector[32], sector[120], sector[128]), (1, 9, 5));
+        assert_eq!(BootState::parse(&[7; 512], &sector), Some(state));
+        assert_eq!(
+            BootState::parse(&[8; 512], &sector).unwrap().trial,
+            Trial::None
+        );
+    }
+}

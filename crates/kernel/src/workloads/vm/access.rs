@@ -1,0 +1,258 @@
+//! Understands instructions that reach for registers in memory.
+//!
+//! The processor says only at which address. Drivers use plain moves there, and these are all that is understood.
+
+use rayos_base::virtual_processor::State;
+use rayos_platform::memory::guest::{GuestMemory, PAGE_BYTES};
+
+/// The longest instruction.
+const INSTRUCTION_BYTES_MAX: u64 = 15;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Access {
+    Write(u64),
+    Read(Target),
+}
+
+/// Where what is read goes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Target {
+    register: usize,
+    /// Of what is read, and of what the register takes.
+    bytes: u8,
+    register_bytes: u8,
+    /// One of AH, CH, DH, BH.
+    is_second_byte: bool,
+}
+
+/// An instruction: its access, how many bytes it moves, and how long it is.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Move {
+    pub access: Access,
+    pub bytes: u8,
+    pub length: u64,
+}
+
+/// Reads the instruction at `state.ip` out of the guest's memory.
+pub fn decode(state: &State, memory: &GuestMemory) -> Option<Move> {
+    let mut code = [0; INSTRUCTION_BYTES_MAX as usize];
+    let on_page = code.len().min(PAGE_BYTES - state.ip as usize % PAGE_BYTES);
+    let (first, rest) = code.split_at_mut(on_page);
+    let fetch = |at, into: &mut [u8]| memory.read(physical(memory, state.page_tables, at)?, into);
+    fetch(state.ip, first)?;
+    if !rest.is_empty() {
+        // The next page may be missing if the instruction ends before it.
+        fetch(state.ip.wrapping_add(on_page as u64), rest);
+    }
+    decode_bytes(&code, &state.general)
+}
+
+fn decode_bytes(code: &[u8], general: &[u64; 16]) -> Option<Move> {
+    let (mut at, mut is_short, mut rex) = (0, false, 0);
+    loop {
+        match *code.get(at)? {
+            0x66 => is_short = true,
+            // Segments and the size of addresses: the address is known already.
+            0x26 | 0x2e | 0x36 | 0x3e | 0x64 | 0x65 | 0x67 => {}
+            _ => break,
+        }
+        at += 1;
+    }
+    if code.get(at)? & 0xf0 == 0x40 {
+        rex = code[at];
+        at += 1;
+    }
+    let mut opcode = u16::from(*code.get(at)?);
+    if opcode == 0x0f {
+        at += 1;
+        opcode = 0x0f00 | u16::from(*code.get(at)?);
+    }
+    let form = *code.get(at + 1)?;
+    let after = at + 1 + operand_length(code.get(at + 1..)?)?;
+    let usual = match (rex & 8 != 0, is_short) {
+        (true, _) => 8,
+        (false, true) => 2,
+        (false, false) => 4,
+    };
+    let number = usize::from(form >> 3 & 7 | (rex & 4) << 1);
+    let target = |bytes: u8, register_bytes| {
+        let is_second_byte = register_bytes == 1 && rex == 0 && (4..8).contains(&number);
+        Target {
+            register: if is_second_byte { number - 4 } else { number },
+            bytes,
+            register_bytes,
+            is_second_byte,
+        }
+    };
+    let store = |bytes| Access::Write(target(bytes, bytes).get(general));
+    let constant = |bytes: usize| {
+        let bytes = code.get(after..after + bytes)?;
+        let value = bytes
+            .iter()
+            .rev()
+            .fold(0, |all, byte| all << 8 | u64::from(*byte));
+        // Four bytes stand for eight with their sign.
+        Some(if bytes.len() == 4 {
+            value as i32 as u64
+        } else {
+            value
+        })
+    };
+    let (access, bytes, constant_bytes) = match opcode {
+        0x88 => (store(1), 1, 0),
+        0x89 => (store(usual), usual, 0),
+        0x8a => (Access::Read(target(1, 1)), 1, 0),
+        0x8b => (Access::Read(target(usual, usual)), usual, 0),
+        0xc6 => (Access::Write(constant(1)?), 1, 1),
+        0xc7 => {
+            let bytes = usual.min(4);
+            (Access::Write(constant(bytes.into())?), usual, bytes.into())
+        }
+        0x0fb6 => (Access::Read(target(1, usual)), 1, 0),
+        0x0fb7 => (Access::Read(target(2, usual)), 2, 0),
+        _ => return None,
+    };
+    Some(Move {
+        access,
+        bytes,
+        length: (after + constant_bytes) as u64,
+    })
+}
+
+/// The bytes that say where in memory: the form, a scaled index, a distance.
+fn operand_length(code: &[u8]) -> Option<usize> {
+    let form = *code.first()?;
+    let (mode, base) = (form >> 6, form & 7);
+    let index = usize::from(base == 4 && mode != 3);
+    let is_far = index == 1 && *code.get(1)? & 7 == 5 || base == 5;
+    let distance = match mode {
+        0 if is_far => 4,
+        1 => 1,
+        2 => 4,
+        _ => 0,
+    };
+    (mode != 3).then_some(1 + index + distance)
+}
+
+const fn low(value: u64, bytes: u8) -> u64 {
+    match bytes {
+        8 => value,
+        _ => value & ((1 << (8 * bytes)) - 1),
+    }
+}
+
+impl Target {
+    fn get(&self, general: &[u64; 16]) -> u64 {
+        let shift = if self.is_second_byte { 8 } else { 0 };
+        low(general[self.register] >> shift, self.register_bytes)
+    }
+
+    /// Puts what was read into its register.
+    pub fn set(&self, general: &mut [u64; 16], value: u64) {
+        let register = &mut general[self.register];
+        let value = low(value, self.bytes);
+        *register = match self.register_bytes {
+            4 | 8 => value,
+            _ if self.is_second_byte => *register & !0xff00 | value << 8,
+            bytes => *register - low(*register, bytes) + value,
+        };
+    }
+}
+
+/// Follows the guest's page tables.
+fn physical(memory: &GuestMemory, page_tables: u64, address: u64) -> Option<u64> {
+    const PRESENT: u64 = 1;
+    const BIG: u64 = 1 << 7;
+    const FRAME: u64 = 0x000f_ffff_ffff_f000;
+    let mut table = page_tables & FRAME;
+    for shift in [39, 30, 21, 12] {
+        let entry = u64::from_le_bytes(memory.array(table + (address >> shift & 0x1ff) * 8)?);
+        if entry & PRESENT == 0 {
+            return None;
+        }
+        if shift == 12 || shift < 39 && entry & BIG != 0 {
+            let inside = (1 << shift) - 1;
+            return Some(entry & FRAME & !inside | address & inside);
+        }
+        table = entry & FRAME;
+    }
+    None
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn general() -> [u64; 16] {
+        core::array::from_fn(|index| 0x1122_3344_5566_7700 + index as u64)
+    }
+
+    #[test]
+    fn the_moves_of_drivers_are_understood() {
+        let write = |value, bytes, length| Move {
+            access: Access::Write(value),
+            bytes,
+            length,
+        };
+        let cases: [(&[u8], Move); 6] = [
+            // mov [rdi], ecx; mov [rdi + 0x10], r9d; mov [rax + rbx * 4 + 0x12345678], si
+            (&[0x89, 0x0f], write(0x5566_7701, 4, 2)),
+            (&[0x44, 0x89, 0x4f, 0x10], write(0x5566_7709, 4, 4)),
+            (
+                &[0x66, 0x89, 0xb4, 0x98, 0x78, 0x56, 0x34, 0x12],
+                write(0x7706, 2, 8),
+            ),
+            // mov dword ptr [rdi], 0xff; mov byte ptr [rdi], 3; mov [rdi], ah
+            (&[0xc7, 0x07, 0xff, 0, 0, 0], write(0xff, 4, 6)),
+            (&[0xc6, 0x07, 3], write(3, 1, 3)),
+            (&[0x88, 0x27], write(0x77, 1, 2)),
+        ];
+        for (code, expected) in cases {
+            let mut bytes = [0x90; 15];
+            bytes[..code.len()].copy_from_slice(code);
+            assert_eq!(
+                decode_bytes(&bytes, &general()),
+                Some(expected),
+                "{code:x?}"
+            );
+        }
+    }
+
+    #[test]
+    fn what_is_read_fills_as_much_of_a_register_as_the_instruction_says() {
+        let read = |code: &[u8]| {
+            let mut general = general();
+            match decode_bytes(code, &general).expect("a move").access {
+                Access::Read(target) => target.set(&mut general, 0xaabb_ccdd),
+                Access::Write(_) => panic!("it reads"),
+            }
+            general[1]
+        };
+        assert_eq!(read(&[0x8b, 0x0f, 0]), 0xaabb_ccdd);
+        assert_eq!(read(&[0x66, 0x8b, 0x0f, 0]), 0x1122_3344_5566_ccdd);
+        assert_eq!(read(&[0x8a, 0x0f, 0]), 0x1122_3344_5566_77dd);
+        assert_eq!(read(&[0x0f, 0xb6, 0x0f, 0]), 0xdd);
+        assert_eq!(read(&[0x8a, 0x2f, 0]), 0x1122_3344_5566_dd01);
+    }
+
+    #[test]
+    fn other_instructions_and_broken_tables_are_none() {
+        for code in [&[0xf3, 0xa4][..], &[0x89], &[0x89, 0xc0], &[0x66; 15], &[]] {
+            assert_eq!(decode_bytes(code, &general()), None, "{code:x?}");
+        }
+        let mut memory = GuestMemory::new(0x6000).unwrap();
+        let mut set = |at, entry: u64| memory.write(at, &entry.to_le_bytes());
+        for (table, next) in [(0x1000, 0x2000), (0x2000, 0x3000), (0x3000, 0x4000)] {
+            set(table, next | 1);
+        }
+        set(0x4008, 0x5001);
+        set(0x3008, 1 << 7 | 1 | 0x40_0000);
+        set(0x4010, u64::MAX);
+        assert_eq!(physical(&memory, 0x1000, 0x1234), Some(0x5234));
+        assert_eq!(physical(&memory, 0x1000, 0x20_1234), Some(0x40_1234));
+        for address in [0, 0x40_0000, 1 << 39] {
+            assert_eq!(physical(&memory, 0x1000, address), None, "{address:x}");
+        }
+        assert_eq!(physical(&memory, u64::MAX, 0x1234), None);
+    }
+}

@@ -1,0 +1,189 @@
+//! The guest's virtio devices, with their places and interrupts.
+//!
+//! Network card and balloon work in the guest's own time, on its core. The control loop serves the others, and admits
+//! every operation in the name of the machine's tenant.
+
+pub mod account;
+pub mod balloon;
+pub mod console;
+pub mod disk;
+pub mod entropy;
+pub mod filter;
+pub mod gpu;
+pub mod keyboard;
+pub mod link;
+pub mod network_card;
+mod packet;
+mod queue;
+#[cfg(test)]
+mod tests;
+pub mod virtio;
+
+use self::balloon::Balloon;
+use self::gpu::Gpu;
+use self::network_card::NetworkCard;
+use self::virtio::Transport;
+use super::settings::Settings;
+use rayos_platform::memory::guest::GuestMemory;
+use serde::{Deserialize, Serialize};
+
+/// Their registers follow each other.
+pub const ADDRESS: u64 = 0xfeb0_0000;
+pub const BYTES: u64 = 0x200;
+pub const COUNT: usize = 7;
+pub const FIRST_PIN: usize = 5;
+const NOTIFY: u64 = 0x50;
+const STATUS: u64 = 0x70;
+const CONFIGURATION: u64 = 0x100;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Kind {
+    Network,
+    Disk,
+    Console,
+    Entropy,
+    Balloon,
+    Gpu,
+    Keyboard,
+}
+
+impl Kind {
+    pub const ALL: [Self; COUNT] = [
+        Self::Network,
+        Self::Disk,
+        Self::Console,
+        Self::Entropy,
+        Self::Balloon,
+        Self::Gpu,
+        Self::Keyboard,
+    ];
+
+    /// Its name, its number in virtio, and its features.
+    pub const fn facts(self) -> (&'static str, u32, u64) {
+        match self {
+            Self::Network => ("network", 1, network_card::FEATURES),
+            Self::Disk => ("disk", 2, disk::FEATURES),
+            Self::Console => ("console", 3, 0),
+            Self::Entropy => ("entropy", 4, 0),
+            Self::Balloon => ("balloon", 5, balloon::FEATURES),
+            Self::Gpu => ("gpu", 16, 0),
+            Self::Keyboard => ("keyboard", 18, 0),
+        }
+    }
+}
+
+#[derive(Serialize, Deserialize)]
+pub struct Devices {
+    pub transports: [Transport; COUNT],
+    pub card: NetworkCard,
+    pub disk_blocks: u64,
+    pub balloon: Balloon,
+    pub gpu: Gpu,
+    keyboard_question: [u8; 2],
+    /// The guest's last output came from the virtio console, so input goes there instead of the serial line.
+    pub uses_console: bool,
+    /// For `work`.
+    pub has_work: bool,
+    /// For the control loop.
+    pub has_news: bool,
+}
+
+impl Devices {
+    pub fn new(settings: &Settings) -> Self {
+        let present = settings.devices();
+        Self {
+            transports: Kind::ALL.map(|kind| {
+                let (_, number, features) = kind.facts();
+                Transport::new(if present.contains(&kind) { number } else { 0 }, features)
+            }),
+            card: NetworkCard::default(),
+            disk_blocks: 0,
+            balloon: Balloon::default(),
+            gpu: Gpu::new(settings.display.unwrap_or_default()),
+            keyboard_question: [0; 2],
+            uses_console: false,
+            has_work: false,
+            has_news: false,
+        }
+    }
+
+    /// Are these saved devices the same ones, and within their limits?
+    pub fn can_replace(&self, own: &Self) -> bool {
+        let mut pairs = self.transports.iter().zip(&own.transports);
+        pairs.all(|(one, other)| one.number == other.number) && self.gpu.can_replace(&own.gpu)
+    }
+
+    pub const fn transport(&mut self, kind: Kind) -> &mut Transport {
+        &mut self.transports[kind as usize]
+    }
+
+    pub fn read(&self, offset: u64) -> u64 {
+        let Some(kind) = Kind::ALL.get((offset / BYTES) as usize) else {
+            return u64::MAX;
+        };
+        let Some(at) = (offset % BYTES).checked_sub(CONFIGURATION) else {
+            return self.transports[*kind as usize].read(offset % BYTES).into();
+        };
+        let of = |bytes: &[u8]| {
+            let part = bytes.iter().skip(at as usize).take(8);
+            part.rev().fold(0, |all, byte| all << 8 | u64::from(*byte))
+        };
+        match kind {
+            Kind::Network => of(&self.card.hardware),
+            Kind::Disk => of(&bytes_of(&disk::configuration(self.disk_blocks))),
+            Kind::Balloon => of(&bytes_of(&[self.balloon.wanted, self.balloon.pages])),
+            Kind::Gpu => of(&bytes_of(&gpu::CONFIGURATION)),
+            Kind::Keyboard => of(&keyboard::configuration(self.keyboard_question)),
+            Kind::Console | Kind::Entropy => 0,
+        }
+    }
+
+    pub fn write(&mut self, offset: u64, value: u32) {
+        let kind = Kind::ALL.get((offset / BYTES) as usize);
+        let Some(&kind) = kind.filter(|kind| self.transport(**kind).number != 0) else {
+            return;
+        };
+        self.transport(kind).write(offset % BYTES, value);
+        match (kind, offset % BYTES) {
+            (Kind::Network | Kind::Balloon, NOTIFY) => self.has_work = true,
+            (_, NOTIFY) => self.has_news = true,
+            (Kind::Gpu, STATUS) if value == 0 => {
+                (self.gpu, self.has_news) = (Gpu::new(self.gpu.size), true)
+            }
+            (Kind::Keyboard, at @ (0x100 | 0x101)) => {
+                self.keyboard_question[at as usize % 2] = value as u8
+            }
+            _ => {}
+        }
+    }
+
+    /// Does a bounded part of what needs nothing of the node.
+    pub fn work(&mut self, memory: &mut GuestMemory) {
+        if self.has_news {
+            // The control loop is coming, and will find further requests by itself.
+            self.transport(Kind::Disk).set_awaited(0, memory, false);
+        }
+        if self.has_work {
+            let before = (self.card.sent.len(), self.card.has_room());
+            self.has_work = self
+                .card
+                .work(&mut self.transports[Kind::Network as usize], memory)
+                | self
+                    .balloon
+                    .work(&mut self.transports[Kind::Balloon as usize], memory);
+            self.has_news |= before != (self.card.sent.len(), self.card.has_room());
+        }
+    }
+}
+
+fn bytes_of(words: &[u32]) -> alloc::vec::Vec<u8> {
+    words.iter().flat_map(|word| word.to_le_bytes()).collect()
+}
+
+fn words_of(bytes: &[u8]) -> impl Iterator<Item = u32> {
+    bytes
+        .as_chunks()
+        .0
+        .iter()
+        .map(|word| u32::from_le_bytes(*word))
+}

@@ -1,0 +1,202 @@
+//! The guest's network card (virtio 1.2, 5.1), with large segments.
+//!
+//! Invariant: a frame leaves only with the card's own address, and is not changed by the guest after it was checked.
+
+use super::filter::Filter;
+use super::packet::{self, FRAME_BYTES_MAX, Segment};
+use super::virtio::{Message, Transport};
+use crate::net::stations::Delivery;
+use alloc::collections::VecDeque;
+use alloc::vec::Vec;
+use rayos_base::network_port::Offload;
+use rayos_platform::memory::guest::GuestMemory;
+use rayos_socket::packet::Direction;
+use serde::{Deserialize, Serialize};
+
+const SENDS_SEGMENTS: u64 = 1 | 1 << 11 | 1 << 12;
+const TAKES_SEGMENTS: u64 = 1 << 1 | 1 << 7 | 1 << 8;
+const HAS_ADDRESS: u64 = 1 << 5;
+const JOINS_BUFFERS: u64 = 1 << 15;
+pub const FEATURES: u64 = SENDS_SEGMENTS | TAKES_SEGMENTS | HAS_ADDRESS | JOINS_BUFFERS;
+
+const RECEIVE: usize = 0;
+const SEND: usize = 1;
+const HEADER_BYTES: usize = 12;
+const NEEDS_CHECKSUM: u8 = 1;
+const SEGMENT_BYTES_MAX: usize = 65_550;
+const VLAN_BYTES: usize = 4;
+/// Frames and bytes that wait in each direction; more stay in the guest's queue or at the port.
+pub const FRAMES_MAX: usize = 64;
+const BYTES_MAX: usize = 256 << 10;
+/// That one frame may be spread over.
+const BUFFERS_MAX: usize = 64;
+
+#[derive(Default, Serialize, Deserialize)]
+pub struct NetworkCard {
+    pub hardware: [u8; 6],
+    /// The longest segment that the node's port cuts.
+    pub segments_bytes_max: usize,
+    #[serde(skip)]
+    pub filter: Filter,
+    /// For the guest.
+    #[serde(skip)]
+    pub received: VecDeque<Delivery>,
+    /// From the guest.
+    #[serde(skip)]
+    pub sent: VecDeque<Delivery>,
+}
+
+pub fn is_full(frames: &VecDeque<Delivery>) -> bool {
+    frames.len() >= FRAMES_MAX || frames.iter().map(|it| it.bytes.len()).sum::<usize>() >= BYTES_MAX
+}
+
+pub const fn finished(bytes: Vec<u8>) -> Delivery {
+    Delivery {
+        bytes,
+        offload: Offload::Nothing,
+    }
+}
+
+impl NetworkCard {
+    pub fn has_room(&self) -> bool {
+        !is_full(&self.received)
+    }
+
+    /// Gives the guest what has come, and takes what it sends; says whether there is more.
+    pub fn work(&mut self, transport: &mut Transport, memory: &mut GuestMemory) -> bool {
+        if !self.received.is_empty() {
+            // Before the look at the queue, or a buffer from another processor could be missed.
+            transport.set_awaited(RECEIVE, memory, true);
+            while self.receive(transport, memory).is_some() {}
+            transport.set_awaited(RECEIVE, memory, !self.received.is_empty());
+        }
+        for _ in 0..FRAMES_MAX {
+            if is_full(&self.sent) {
+                return false;
+            }
+            let Some(message) = transport.take(SEND, memory) else {
+                return false;
+            };
+            transport.counts.protocol_errors += u64::from(self.send(memory, &message).is_none());
+            transport.answer(SEND, memory, message, &[]);
+        }
+        true
+    }
+
+    fn send(&mut self, memory: &GuestMemory, message: &Message) -> Option<()> {
+        let mut header = [0; HEADER_BYTES];
+        message.read_into(memory, 0, &mut header);
+        let word = |at: usize| usize::from(u16::from_le_bytes([header[at], header[at + 1]]));
+        let mut bytes = message.read(memory, HEADER_BYTES, SEGMENT_BYTES_MAX);
+        let is_segment = header[1] != 0;
+        if !is_segment && header[0] & NEEDS_CHECKSUM != 0 {
+            packet::complete(&mut bytes, word(6), word(8))?;
+        }
+        if bytes.get(6..12)? != self.hardware {
+            return None;
+        }
+        if !self.filter.allows(&bytes, Direction::Out) {
+            return Some(());
+        }
+        let segment = if is_segment {
+            Some(Segment::of(&mut bytes)?)
+        } else {
+            None
+        };
+        let offload = segment
+            .as_ref()
+            .map_or(Offload::Nothing, |it| it.offload(&mut bytes, word(4)));
+        if bytes.len() > FRAME_BYTES_MAX + VLAN_BYTES
+            && !matches!(offload, Offload::Segments { .. })
+        {
+            return None;
+        }
+        match segment.filter(|_| bytes.len() > self.segments_bytes_max) {
+            Some(segment) => self
+                .sent
+                .extend(segment.cut(bytes, word(4)).into_iter().map(finished)),
+            None => self.sent.push_back(Delivery { bytes, offload }),
+        }
+        Some(())
+    }
+
+    /// Deals with the oldest frame; `None` if there is none, or no buffer for it.
+    fn receive(&mut self, transport: &mut Transport, memory: &mut GuestMemory) -> Option<()> {
+        let Delivery { mut bytes, offload } = self.received.pop_front()?;
+        if !self.filter.allows(&bytes, Direction::In) {
+            return Some(());
+        }
+        let segment = (offload != Offload::Nothing).then(|| Segment::of(&mut bytes));
+        let offload = match segment.flatten() {
+            None => Offload::Nothing,
+            Some(segment) if transport.accepted & TAKES_SEGMENTS == TAKES_SEGMENTS => {
+                segment.offload(&mut bytes, FRAME_BYTES_MAX)
+            }
+            Some(segment) => {
+                let pieces = segment.cut(bytes, FRAME_BYTES_MAX).into_iter().rev();
+                pieces.for_each(|piece| self.received.push_front(finished(piece)));
+                return Some(());
+            }
+        };
+        let most = if transport.accepted & JOINS_BUFFERS != 0 {
+            BUFFERS_MAX
+        } else {
+            1
+        };
+        let (mut used, mut room) = (Vec::new(), 0);
+        while room < HEADER_BYTES + bytes.len() && used.len() < most {
+            let Some(message) = transport.take(RECEIVE, memory) else {
+                transport.put_back(RECEIVE, used.len());
+                self.received.push_front(Delivery { bytes, offload });
+                return None;
+            };
+            room += message.room();
+            used.push((message, 0));
+        }
+        // A frame that is too long arrives cut off, and the guest drops it.
+        used[0].1 = used[0]
+            .0
+            .write(memory, 0, &header(offload, used.len() as u16));
+        let mut rest = &bytes[..];
+        for (message, written) in &mut used {
+            let count = message.write(memory, *written, rest);
+            (*written, rest) = (*written + count, &rest[count..]);
+        }
+        transport.give_back(RECEIVE, memory, &used);
+        Some(())
+    }
+}
+
+/// `virtio_net_hdr`: what is still to be done to the frame.
+fn header(offload: Offload, buffers: u16) -> [u8; HEADER_BYTES] {
+    const TCP_IPV4: u8 = 1;
+    const TCP_IPV6: u8 = 4;
+    let mut header = [0; HEADER_BYTES];
+    let mut put = |at: usize, value: u16| {
+        header[at..at + 2].copy_from_slice(&value.to_le_bytes());
+    };
+    put(10, buffers);
+    match offload {
+        Offload::Nothing => {}
+        Offload::Checksum { start, offset } => {
+            put(6, start);
+            put(8, offset);
+            header[0] = NEEDS_CHECKSUM;
+        }
+        Offload::Segments {
+            start,
+            offset,
+            headers_bytes,
+            segment_bytes,
+            is_ipv6,
+        } => {
+            put(2, headers_bytes);
+            put(4, segment_bytes);
+            put(6, start);
+            put(8, offset);
+            header[0] = NEEDS_CHECKSUM;
+            header[1] = if is_ipv6 { TCP_IPV6 } else { TCP_IPV4 };
+        }
+    }
+    header
+}

@@ -1,0 +1,137 @@
+//! Completes checksums and cuts TCP segments where no device does it.
+//!
+//! Offsets come from the packet's own headers, never from what a guest says about them.
+
+use crate::net::ip::IpHeader;
+use alloc::vec::Vec;
+use rayos_base::network_port::Offload;
+use rayos_socket::checksum::{Sum, checksum};
+use rayos_socket::packet::protocol::{TCP, UDP};
+
+pub const ETHERNET_BYTES: usize = 14;
+pub const FRAME_BYTES_MAX: usize = 1514;
+/// Smaller segments would multiply the work.
+const SEGMENT_BYTES_MIN: usize = 256;
+
+pub fn ip_header(frame: &[u8]) -> Option<IpHeader> {
+    match frame.get(12..)? {
+        [8, 0, 0x40..=0x4f, ..] | [0x86, 0xdd, 0x60..=0x6f, ..] => {
+            IpHeader::parse(&frame[ETHERNET_BYTES..]).ok()
+        }
+        _ => None,
+    }
+}
+
+/// Sums from `start` on, and stores the result `offset` bytes behind it.
+pub fn complete(frame: &mut [u8], start: usize, offset: usize) -> Option<()> {
+    let summed = frame.get_mut(start..)?;
+    let sum = Some(checksum(summed))
+        .filter(|sum| *sum != 0)
+        .unwrap_or(u16::MAX);
+    summed
+        .get_mut(offset..offset + 2)?
+        .copy_from_slice(&sum.to_be_bytes());
+    Some(())
+}
+
+/// Where the parts of a whole TCP or UDP packet are in its frame.
+pub struct Segment {
+    ip: IpHeader,
+    start: usize,
+    checksum_offset: usize,
+    payload: usize,
+}
+
+impl Segment {
+    /// Also removes the frame's padding.
+    pub fn of(frame: &mut Vec<u8>) -> Option<Self> {
+        let ip = ip_header(frame).filter(|it| it.fragment.is_none())?;
+        frame.truncate(ETHERNET_BYTES + ip.end);
+        let start = ETHERNET_BYTES + ip.payload_start;
+        let (checksum_offset, header_bytes) = match ip.protocol {
+            TCP => (16, usize::from(frame.get(start + 12)? >> 4).max(5) * 4),
+            UDP => (6, 8),
+            _ => return None,
+        };
+        let payload = start + header_bytes;
+        (payload <= frame.len().min(FRAME_BYTES_MAX - SEGMENT_BYTES_MIN)).then_some(Self {
+            ip,
+            start,
+            checksum_offset,
+            payload,
+        })
+    }
+
+    /// The payload of each piece, if the frame has to be cut.
+    fn piece_bytes(&self, frame: &[u8], wanted: usize) -> Option<usize> {
+        let bytes = wanted.clamp(SEGMENT_BYTES_MIN, FRAME_BYTES_MAX - self.payload);
+        (self.ip.protocol == TCP && frame.len() - self.payload > bytes).then_some(bytes)
+    }
+
+    /// Prepares the frame for a device that does the rest.
+    pub fn offload(&self, frame: &mut [u8], segment_bytes: usize) -> Offload {
+        let sum = Sum::pseudo_header(
+            self.ip.source,
+            self.ip.destination,
+            self.ip.protocol,
+            frame.len() - self.start,
+        );
+        put(frame, self.start + self.checksum_offset, sum.partial());
+        let (start, offset) = (self.start as u16, self.checksum_offset as u16);
+        match self.piece_bytes(frame, segment_bytes) {
+            None => Offload::Checksum { start, offset },
+            Some(bytes) => Offload::Segments {
+                start,
+                offset,
+                headers_bytes: self.payload as u16,
+                segment_bytes: bytes as u16,
+                is_ipv6: self.ip.source.is_ipv6(),
+            },
+        }
+    }
+
+    /// The frames that such a device would send.
+    pub fn cut(&self, frame: Vec<u8>, segment_bytes: usize) -> Vec<Vec<u8>> {
+        let mut pieces = match self.piece_bytes(&frame, segment_bytes) {
+            Some(bytes) => (self.payload..frame.len())
+                .step_by(bytes)
+                .map(|at| self.piece(&frame, at, bytes))
+                .collect(),
+            None => alloc::vec![frame],
+        };
+        for piece in &mut pieces {
+            self.offload(piece, segment_bytes);
+            complete(piece, self.start, self.checksum_offset);
+        }
+        pieces
+    }
+
+    fn piece(&self, frame: &[u8], at: usize, bytes: usize) -> Vec<u8> {
+        const PUSH_AND_FINISH: u8 = 0x09;
+        let end = frame.len().min(at + bytes);
+        let mut piece = [&frame[..self.payload], &frame[at..end]].concat();
+        let length = (piece.len() - ETHERNET_BYTES) as u16;
+        let (ip, tcp) = piece[ETHERNET_BYTES..].split_at_mut(self.ip.payload_start);
+        if self.ip.source.is_ipv6() {
+            put(ip, 4, length - 40);
+        } else {
+            put(ip, 2, length);
+            put(ip, 10, 0);
+            put(ip, 10, checksum(ip));
+        }
+        let sequence = u32::from_be_bytes([tcp[4], tcp[5], tcp[6], tcp[7]]);
+        tcp[4..8].copy_from_slice(
+            &sequence
+                .wrapping_add((at - self.payload) as u32)
+                .to_be_bytes(),
+        );
+        if end < frame.len() {
+            tcp[13] &= !PUSH_AND_FINISH;
+        }
+        piece
+    }
+}
+
+fn put(bytes: &mut [u8], at: usize, value: u16) {
+    bytes[at..at + 2].copy_from_slice(&value.to_be_bytes());
+}

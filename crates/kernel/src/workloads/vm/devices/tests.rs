@@ -1,0 +1,186 @@
+//! Devices with drivers that are honest, and with some that are not.
+
+use super::disk::Disk;
+use super::filter::Filter;
+use super::packet::Segment;
+use super::*;
+use crate::net::stations::Delivery;
+use rayos_base::network_port::Offload;
+use rayos_base::prng::Prng;
+use rayos_firewall::words::parse_rule;
+use rayos_socket::packet::Direction;
+use rayos_volumes::VolumeId;
+use smoltcp::wire::{Ipv4Packet, TcpPacket};
+use std::vec::Vec;
+
+const DATA: u64 = 0x1000;
+
+/// A queue with its rings at 0, 0x100 and 0x200 that offers these buffers: length and flags.
+fn offering(queue: u32, buffers: &[(u32, u32)]) -> (Transport, GuestMemory) {
+    let mut transport = Transport::new(1, network_card::FEATURES);
+    let mut memory = GuestMemory::new(0x8000).unwrap();
+    for (offset, value) in [
+        (0x30, queue),
+        (0x38, 8),
+        (0x90, 0x100),
+        (0xa0, 0x200),
+        (0x44, 1),
+    ] {
+        transport.write(offset, value);
+    }
+    let mut address = DATA as u32;
+    for (index, (length, flags)) in (0..).zip(buffers) {
+        memory.write(
+            16 * index,
+            &bytes_of(&[address, 0, *length, (index as u32 + 1) << 16 | flags]),
+        );
+        memory.store(0x104 + 2 * index, index as u16);
+        address += length;
+    }
+    memory.store(0x102, buffers.len() as u16);
+    (transport, memory)
+}
+
+/// A TCP segment that ends its connection, without a checksum.
+fn segment(port: u16, payload_bytes: usize) -> Vec<u8> {
+    let mut frame = vec![0; 54];
+    frame.extend((0..payload_bytes).map(|it| (it % 251) as u8));
+    (
+        frame[12], frame[14], frame[22], frame[23], frame[46], frame[47],
+    ) = (8, 0x45, 64, 6, 0x50, 0x11);
+    frame[26..36].copy_from_slice(&[10, 0, 0, 1, 10, 0, 0, 2, 1, 1]);
+    frame[36..38].copy_from_slice(&port.to_be_bytes());
+    let mut ip = Ipv4Packet::new_unchecked(&mut frame[14..]);
+    ip.set_total_len(40 + payload_bytes as u16);
+    ip.fill_checksum();
+    frame
+}
+
+#[test]
+fn smoltcp_accepts_the_pieces_of_a_segment() {
+    let (mut whole, mut payload) = (segment(80, 5001), Vec::new());
+    for piece in Segment::of(&mut whole).unwrap().cut(whole.clone(), 9000) {
+        let ip = Ipv4Packet::new_checked(&piece[14..]).unwrap();
+        let tcp = TcpPacket::new_checked(ip.payload()).unwrap();
+        assert!(piece.len() <= 1514 && ip.verify_checksum());
+        assert!(tcp.verify_checksum(&ip.src_addr().into(), &ip.dst_addr().into()));
+        assert_eq!(tcp.seq_number().0 as usize, payload.len());
+        payload.extend_from_slice(tcp.payload());
+        assert_eq!(tcp.fin(), payload.len() == 5001);
+    }
+    assert_eq!(payload, whole[54..]);
+}
+
+#[test]
+fn a_card_sends_only_under_its_own_address() {
+    // The third asks for a checksum that would replace a part of the address.
+    for (at, spoiled, sent) in [
+        (0, &[][..], 1),
+        (18, &[1], 0),
+        (0, &[1, 0, 0, 0, 0, 0, 6], 0),
+    ] {
+        let (mut transport, mut memory) = offering(1, &[(66, 0)]);
+        memory.write(DATA + 12, &segment(80, 0));
+        memory.write(DATA + at, spoiled);
+        let mut card = NetworkCard::default();
+        card.work(&mut transport, &mut memory);
+        assert_eq!(card.sent.len(), sent);
+        assert!(transport.interrupts() && !transport.interrupts());
+    }
+}
+
+#[test]
+fn a_long_frame_waits_until_there_are_buffers_for_all_of_it() {
+    let (mut transport, mut memory) = offering(0, &[(2000, 2); 3]);
+    transport.write(0x20, u32::MAX);
+    let (mut card, bytes) = (NetworkCard::default(), segment(80, 5000));
+    card.received.push_back(Delivery {
+        bytes: bytes.clone(),
+        offload: Offload::Checksum {
+            start: 34,
+            offset: 16,
+        },
+    });
+    for (offered, used) in [(2, 0), (3, 3)] {
+        memory.store(0x102, offered);
+        card.work(&mut transport, &mut memory);
+        assert_eq!(memory.load(0x202), Some(used));
+    }
+    assert_eq!(
+        memory.array(DATA),
+        Some([1, 1, 54, 0, 180, 5, 34, 0, 16, 0, 3, 0])
+    );
+    assert_eq!(memory.array::<5000>(DATA + 66).unwrap(), bytes[54..]);
+}
+
+#[test]
+fn a_disk_takes_only_whole_blocks() {
+    let disk = Disk::new((VolumeId { slot: 0, id: 0 }, 10));
+    for (kind, sector, room, expected) in [
+        (0, 16, 4097, Some((2, 1))),
+        (0, 1, 4097, None),
+        (0, 8, 600, None),
+        (8, 0, 21, None),
+    ] {
+        let (mut transport, mut memory) = offering(0, &[(16, 1), (room, 2)]);
+        memory.write(DATA, &bytes_of(&[kind, 0, sector]));
+        let parsed = disk.parse(&memory, &transport.take(0, &memory).unwrap());
+        assert_eq!(parsed.map(|(it, _)| (it.block, it.blocks)), expected);
+    }
+}
+
+#[test]
+fn the_busy_one_of_2048_rules_moves_up_but_not_past_another_verdict() {
+    let rule = |verdict, port: &str| parse_rule(&[verdict, "tcp", "port", port]).unwrap().rule;
+    let mut rules = vec![rule("allow", "3001")];
+    rules.extend((1..2047).map(|port| rule("deny", &format!("{port}"))));
+    rules.push(rule("deny", "3000-3001"));
+    let mut filter = Filter::default();
+    filter.set(&rules);
+    assert!((0..300).all(|_| !filter.allows(&segment(3000, 0), Direction::In)));
+    assert_eq!(filter.load.comparisons, 256 * 2048 + 44 * 2);
+    let mut frame = segment(3001, 0);
+    assert!(filter.allows(&frame, Direction::In));
+    frame[12] = 0x81;
+    assert!(!filter.allows(&frame, Direction::In));
+}
+
+#[test]
+fn no_ring_frame_or_picture_makes_a_device_fail() {
+    let (mut prng, mut gpu) = (Prng::new(20), Gpu::new((64, 64)));
+    for _ in 0..5000 {
+        let (mut transport, mut memory) =
+            offering(prng.below(2) as u32, &[(2066, 0), (99, 3), (2000, 2)]);
+        memory.write(DATA + 12, &segment(80, 2000));
+        for _ in 0..prng.below(20) {
+            memory.write(
+                [0, 0x100, DATA, DATA][prng.below(4) as usize] + prng.below(64),
+                &[prng.next_u64() as u8],
+            );
+        }
+        let mut word = || [0, 0, 1, 2, 64, 4096, u32::MAX][prng.below(7) as usize];
+        let words: [u32; 10] = core::array::from_fn(|_| word());
+        transport.write(4 * prng.below(48), words[0]);
+        Balloon::default().work(
+            &mut offering(0, &[(words[1] % 999, 0)]).0,
+            &mut memory.fork().unwrap(),
+        );
+        let mut card = NetworkCard::default();
+        let bytes = memory.array::<2054>(DATA + 12).unwrap().to_vec();
+        card.received.push_back(Delivery {
+            bytes,
+            offload: Offload::Checksum {
+                start: 0,
+                offset: 0,
+            },
+        });
+        card.work(&mut transport, &mut memory);
+        assert!(
+            card.sent
+                .iter()
+                .all(|it| it.bytes.len() <= 1518 && it.bytes[6..12] == [0; 6])
+        );
+        let _ = gpu.execute(0x100 + prng.below(9) as u32, &words);
+        gpu.read_line(&memory, prng.below(3) as u16, &mut [0; 256]);
+    }
+}

@@ -1,0 +1,168 @@
+//! A machine as a stream of records, in a snapshot or between two nodes.
+//!
+//! A record is its kind (1 byte), a number (4), a length (4) and so many bytes.
+
+use super::machine::DAMAGED;
+use alloc::string::String;
+use alloc::vec::Vec;
+use rayos_base::digest::Digest;
+use rayos_platform::memory::guest::PAGE_BYTES;
+use serde::{Deserialize, Serialize};
+
+/// Changes with anything that is saved.
+pub const FORMAT: u32 = u32::from_le_bytes(*b"RVM1");
+pub const EMPTY_PAGE: &[u8; PAGE_BYTES] = &[0; PAGE_BYTES];
+pub const RECORD_BYTES_MAX: usize = 1 << 20;
+/// Pages that are written down in one tick.
+pub const PAGES_A_TICK: usize = 32;
+const HEAD_BYTES: usize = 9;
+/// Pages are compared in lines of this size.
+const LINE_BYTES: usize = 32;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Record {
+    /// An `Outline`; the number is `FORMAT`.
+    Outline = 1,
+    /// Bytes at an address.
+    Memory,
+    /// A chunk of the disk.
+    Disk,
+    /// Processors and devices; it ends a snapshot.
+    State,
+    /// For the network card; the number is 1 if its checksum is still to be computed.
+    Frame,
+    /// The sender has given the machine up; the number is 1 if it was paused.
+    Commit,
+    /// Asks for `Done` when all before it is carried out and durable.
+    Sync,
+    Done,
+    /// With the reason.
+    Refused,
+}
+
+#[derive(Default, Serialize, Deserialize)]
+pub struct Outline {
+    pub name: String,
+    pub words: Vec<String>,
+    /// Those that do not come from a zone.
+    pub rules: Vec<String>,
+    pub disk_blocks: u64,
+    pub digest: Digest,
+}
+
+impl Outline {
+    pub fn parse(number: u32, bytes: &[u8]) -> Result<Self, &'static str> {
+        match number {
+            FORMAT => postcard::from_bytes(bytes).map_err(|_| DAMAGED),
+            _ => Err("the machine was saved by another version of RayOS"),
+        }
+    }
+}
+
+#[derive(Default)]
+pub struct Records {
+    pub bytes: Vec<u8>,
+    /// What `take` has returned of them.
+    taken: usize,
+}
+
+impl Records {
+    pub fn beginning_with(outline: &Outline) -> Self {
+        let mut records = Self::default();
+        records.put(
+            Record::Outline,
+            FORMAT,
+            &postcard::to_allocvec(outline).unwrap_or_default(),
+        );
+        records
+    }
+
+    pub fn put(&mut self, kind: Record, number: u32, bytes: &[u8]) {
+        self.bytes.push(kind as u8);
+        self.bytes
+            .extend_from_slice(&((bytes.len() as u64) << 32 | u64::from(number)).to_le_bytes());
+        self.bytes.extend_from_slice(bytes);
+    }
+
+    /// Puts the lines of a page that differ from what the reader has, or all if that is not known.
+    pub fn put_page(
+        &mut self,
+        number: u32,
+        page: &[u8; PAGE_BYTES],
+        known: Option<&[u8; PAGE_BYTES]>,
+    ) {
+        let line =
+            |page: &[u8; PAGE_BYTES], at: usize| page[at..].first_chunk::<LINE_BYTES>().copied();
+        let mut start = 0;
+        for at in (0..=PAGE_BYTES).step_by(LINE_BYTES) {
+            if at == PAGE_BYTES || known.is_some_and(|known| line(known, at) == line(page, at)) {
+                if start < at {
+                    self.put(
+                        Record::Memory,
+                        number * PAGE_BYTES as u32 + start as u32,
+                        &page[start..at],
+                    );
+                }
+                start = at + LINE_BYTES;
+            }
+        }
+    }
+
+    pub fn add(&mut self, bytes: &[u8]) {
+        self.bytes.drain(..core::mem::take(&mut self.taken));
+        self.bytes.extend_from_slice(bytes);
+    }
+
+    /// The next record, once it is whole.
+    pub fn take(&mut self) -> Result<Option<Taken<'_>>, &'static str> {
+        use Record::{Commit, Disk, Done, Frame, Memory, Outline, Refused, State, Sync};
+        let Some((&[kind, ref numbers @ ..], rest)) =
+            self.bytes[self.taken..].split_first_chunk::<HEAD_BYTES>()
+        else {
+            return Ok(None);
+        };
+        let numbers = u64::from_le_bytes(*numbers);
+        let length = (numbers >> 32) as usize;
+        let mut kinds = [
+            Outline, Memory, Disk, State, Frame, Commit, Sync, Done, Refused,
+        ]
+        .into_iter();
+        let kind = kinds
+            .find(|it| *it as u8 == kind && length <= RECORD_BYTES_MAX)
+            .ok_or(DAMAGED)?;
+        Ok(rest.get(..length).map(|bytes| {
+            self.taken += HEAD_BYTES + length;
+            (kind, numbers as u32, bytes)
+        }))
+    }
+}
+
+pub type Taken<'a> = (Record, u32, &'a [u8]);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_changed_lines_of_a_page_travel() {
+        let (mut sent, mut received, mut page) =
+            (Records::default(), Records::default(), *EMPTY_PAGE);
+        (page[31], page[32], page[4095]) = (1, 2, 3);
+        sent.put_page(1, &page, Some(EMPTY_PAGE));
+        sent.put_page(2, &page, Some(&page));
+        sent.put_page(3, EMPTY_PAGE, None);
+        let mut found = Vec::new();
+        for piece in sent.bytes.chunks(7) {
+            received.add(piece);
+            found.extend(
+                received
+                    .take()
+                    .unwrap()
+                    .map(|(_, address, bytes)| (address, bytes.len())),
+            );
+        }
+        assert_eq!(found, [(4096, 64), (8160, 32), (12288, 4096)]);
+        received.add(&[Record::Memory as u8; HEAD_BYTES]);
+        assert_eq!(received.take(), Err(DAMAGED));
+    }
+}

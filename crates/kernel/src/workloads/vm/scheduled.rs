@@ -1,0 +1,137 @@
+//! What the cluster's scheduler does with the machines of a node.
+
+use super::claim::LONG;
+use super::guest::{Body, KILLED};
+use super::launch::Launch;
+use super::migration::{Departure, Moved};
+use super::processor::Turn;
+use super::settings::Settings;
+use super::{Guest, Guests, acpi};
+use crate::subsystem::Around;
+use crate::workloads::containers::printed::Printed;
+use crate::workloads::name::Name;
+use rayos_base::failure::Failure;
+use rayos_base::oneshot::{Answer, question};
+use rayos_base::subject::Subject;
+use rayos_base::time::Instant;
+
+/// Marks the scheduler's machines among the options of one that migrates.
+pub(super) const MARK: &str = "scheduled";
+
+pub enum MachineState<'a> {
+    Changing,
+    Running,
+    Paused,
+    /// With the reason, and its last output.
+    Off(&'a str, &'a Printed),
+}
+
+/// A migration from this node; dropping it calls it off.
+pub struct Leaving {
+    pub ended: Answer<Result<(), Failure>>,
+    pub moved: Answer<Moved>,
+}
+
+impl Leaving {
+    pub fn begin(around: &mut Around, name: &str, node: u8) -> Result<Self, Failure> {
+        let (mut departure, (reply, moved)) = (Departure::new(around, name, node)?, question());
+        let ended = around.start_task(LONG, async move |mut cx| {
+            departure.run(&mut cx).await.map(|it| reply.send(it))
+        });
+        Ok(Self { ended, moved })
+    }
+}
+
+impl Guests {
+    fn find_scheduled(&mut self, name: &str) -> Option<&mut Guest> {
+        self.find(name).ok().filter(|it| it.settings.is_scheduled)
+    }
+
+    /// What it does, and when it was switched on or off. `None` if the node does not have it, or has given it away.
+    pub fn scheduled(&self, name: &str) -> Option<(MachineState<'_>, Instant)> {
+        let guest = self
+            .get(name)
+            .ok()
+            .filter(|it| it.settings.is_scheduled && !it.has_moved())?;
+        let state = match &guest.body {
+            Body::Off => MachineState::Off(&guest.ending, &guest.printed),
+            Body::On(it) if it.is_paused => MachineState::Paused,
+            Body::On(it) if it.ending.is_none() => MachineState::Running,
+            _ => MachineState::Changing,
+        };
+        Some((state, guest.since))
+    }
+
+    /// Creates it unless it is here already, and starts it if it is off.
+    pub fn schedule(&mut self, now: Instant, mut settings: Settings) -> Result<(), Failure> {
+        let name = settings.name.clone();
+        if self.find_scheduled(&name).is_none() {
+            settings.is_scheduled = true;
+            self.add(now, settings)?;
+        }
+        let guest = self.find(&name)?;
+        guest.check_off()?;
+        guest.body = Body::Starting(Launch::new(Subject::KERNEL, None));
+        Ok(())
+    }
+
+    /// Presses its power button, or kills it, and deletes it once it is off. Says whether it is gone.
+    pub fn maybe_unschedule(&mut self, name: &str, is_patient: bool) -> bool {
+        match self.find_scheduled(name).map(|it| &mut it.body) {
+            None => {}
+            Some(Body::Off | Body::Starting(_)) => self.remove(name),
+            Some(Body::Clearing(..)) => return false,
+            Some(Body::On(running)) => {
+                let may_listen = is_patient
+                    && !running.is_paused
+                    && running.machine.try_lock().is_none_or(|mut board| {
+                        let signal = board.chips.io_apic.signal(acpi::BUTTON_PIN);
+                        signal.map(|it| board.send(None, it)).is_some()
+                    });
+                if !may_listen {
+                    running.ending.get_or_insert(Turn::Failed(KILLED));
+                }
+                return false;
+            }
+        }
+        true
+    }
+
+    /// The memory that the scheduler's machines have reserved.
+    pub fn scheduled_bytes(&self) -> u64 {
+        let own = self
+            .all
+            .iter()
+            .filter(|it| it.settings.is_scheduled && it.check_off().is_err());
+        own.map(|it| it.settings.memory_bytes as u64).sum()
+    }
+
+    /// Lets that machine arrive, and no other of the scheduler's.
+    pub fn let_arrive(&mut self, name: Option<&str>) {
+        self.expected = name.map(|it| (Name::cut_from(it), false));
+    }
+
+    pub fn has_arrived(&self) -> bool {
+        matches!(self.expected, Some((_, true)))
+    }
+
+    /// The mark that says whether it has arrived, if it is the scheduler's.
+    pub(super) fn check_expected(
+        &mut self,
+        settings: &Settings,
+    ) -> Result<Option<&mut bool>, &'static str> {
+        match &mut self.expected {
+            _ if !settings.is_scheduled => Ok(None),
+            Some((name, has_arrived)) if *name == settings.name => Ok(Some(has_arrived)),
+            _ => Err("the scheduler has called the migration off"),
+        }
+    }
+
+    /// The scheduler would start another in the place of one that has left, and deletes its machines without asking.
+    pub(super) fn check_unscheduled(&self, name: &str) -> Result<(), &'static str> {
+        match self.get(name).is_ok_and(|it| it.settings.is_scheduled) {
+            true => Err("that machine belongs to the scheduler; see help schedule"),
+            false => Ok(()),
+        }
+    }
+}

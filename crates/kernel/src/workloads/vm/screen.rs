@@ -1,0 +1,105 @@
+//! Shows one machine's screen on the node's display, and gives it the keys.
+
+use super::devices::gpu::PIXEL_BYTES;
+use super::guest::Guest;
+use super::running::Running;
+use crate::subsystem::Around;
+use crate::workloads::name::Name;
+use core::ops::Range;
+use rayos_base::display::{Display, SWITCH_KEY};
+use rayos_base::time::{Duration, Instant};
+
+/// Lines that are painted at a time, and the rest before the next ones.
+const LINES: usize = 64;
+const REST: Duration = Duration::from_millis(2);
+
+#[derive(Default)]
+pub struct Screen {
+    shown: Option<Name>,
+    /// Of the display when it was lent.
+    size: (usize, usize),
+    unpainted: Range<u16>,
+    pub due: Option<Instant>,
+}
+
+impl Screen {
+    /// Shows that machine, or the shell.
+    pub fn show(&mut self, display: &mut dyn Display, guest: Option<&Guest>) {
+        display.lend(guest.is_some());
+        *self = Self {
+            shown: guest.map(|it| it.settings.name.clone()),
+            size: (display.view().width, display.view().height),
+            unpainted: 0..guest
+                .and_then(|it| it.settings.display)
+                .map_or(0, |size| size.1),
+            due: guest.map(|_| Instant::ZERO),
+        };
+    }
+
+    fn index(&self, guests: &[Guest]) -> Option<usize> {
+        let shown = self.shown.as_ref()?;
+        guests
+            .iter()
+            .position(|it| it.settings.name == *shown && has_screen(it))
+    }
+
+    pub fn step(&mut self, around: &mut Around, guests: &mut [Guest]) {
+        if guests.is_empty() && self.shown.is_none() {
+            return;
+        }
+        while let Some(display) = around.machine.display()
+            && let Some(key) = display.take_key()
+        {
+            let index = self.index(guests);
+            if key.code == SWITCH_KEY && key.value == 1 {
+                self.show(
+                    display,
+                    guests[index.map_or(0, |it| it + 1)..]
+                        .iter()
+                        .find(|it| has_screen(it)),
+                );
+            } else if key.code != SWITCH_KEY
+                && let Some(Ok(running)) = index.map(|it| guests[it].running_mut())
+            {
+                running.keys.add(around, &mut running.account, key);
+            }
+        }
+        let now = around.now();
+        self.due.take_if(|due| *due <= now);
+        let Some(display) = around.machine.display().filter(|_| self.shown.is_some()) else {
+            return;
+        };
+        let guest = self.index(guests).map(|index| &guests[index]);
+        if guest.is_none() || self.size != (display.view().width, display.view().height) {
+            self.show(display, guest);
+        } else if self.due.is_none()
+            && let Some(running) = guest.and_then(Guest::running)
+        {
+            self.due = self.paint(display, running).map(|rest| around.now() + rest);
+        }
+    }
+
+    /// Paints some lines, in the middle of the display; says when to go on.
+    fn paint(&mut self, display: &mut dyn Display, running: &Running) -> Option<Duration> {
+        let mut board = running.machine.try_lock()?;
+        if self.unpainted.is_empty() {
+            self.unpainted = Some(core::mem::take(&mut board.chips.devices.gpu.changed))
+                .filter(|it| !it.is_empty())?;
+        }
+        let gpu = &board.chips.devices.gpu;
+        let (left, top) = (
+            self.size.0.saturating_sub(gpu.size.0.into()) / 2,
+            self.size.1.saturating_sub(gpu.size.1.into()) / 2,
+        );
+        for line in self.unpainted.by_ref().take(LINES) {
+            let mut pixels = alloc::vec![0; usize::from(gpu.size.0) * PIXEL_BYTES];
+            gpu.read_line(&board.memory, line, &mut pixels);
+            display.show_pixels(left, top + usize::from(line), &pixels);
+        }
+        Some(REST)
+    }
+}
+
+fn has_screen(guest: &Guest) -> bool {
+    guest.settings.display.is_some() && guest.running().is_some()
+}

@@ -1,0 +1,163 @@
+//! `scalability`: zones of virtual machines and their rules.
+
+use super::super::Guests;
+use super::super::commands::{done, name_in};
+use crate::subsystem::*;
+use rayos_base::report::Report;
+use rayos_base::subject::Subject;
+
+const NAME: Argument = required("NAME", Word::Text);
+
+pub const ROWS: Rows = &[command(
+    Group::Workloads,
+    "scalability",
+    "group virtual machines in zones with inherited rules",
+    "A rule is one of: allow CAPABILITY or deny CAPABILITY (NET, DISK_R, DISK_W, GPU, INPUT, CONSOLE_R, CONSOLE_W); limit QUOTA NUMBER|none with a quota of device quota; limit cpu PERCENT|none; filter with the words of firewall add. The nearest rule holds.",
+    actions! {
+        "status" [] "count zones, rules and changes", LOOK, look(status);
+        "vms" [] "list machines with their zone and rights", LOOK, look(machines);
+        "zones" [] "list zones", LOOK, look(zones);
+        "policies" [optional("NAME", Word::Text)] "list all rules, or those that hold for a zone or machine", LOOK, look(policies);
+        "load" [] "show processor time and packet filtering of each machine", LOOK, look(load);
+        "zone create" [NAME, optional("PARENT", Word::Text)] "create a zone", ADMINISTER, change(create);
+        "zone delete" [NAME] "delete an empty zone", ADMINISTER, change(delete);
+        "rule add" [NAME, any_number_of("RULE", Word::Text)] "add a rule to a zone or machine", ADMINISTER, change(add);
+        "rule remove" [NAME, required("NUMBER", Word::Number { least: 1, most: 9999 })]
+            "remove a rule of a zone or machine", ADMINISTER, change(remove);
+    },
+)];
+
+fn status(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
+    let guests @ Guests { zones, .. } = around.get();
+    report
+        .fields("scalability")
+        .value("machines", guests.all.len())
+        .value("running", guests.running().count())
+        .value("zones", zones.all.len())
+        .value("rules", zones.count(false))
+        .value("filters", zones.count(true))
+        .value("changes", zones.changes)
+        .value(
+            "machines_behind",
+            guests
+                .running()
+                .filter(|it| it.subscription.seen < zones.changes)
+                .count(),
+        )
+        .value("last_delivery_ns", zones.delivery);
+    Ok(())
+}
+
+fn machines(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
+    let guests = around.get::<Guests>();
+    let mut table = report.table(
+        "machines",
+        columns![name parent zone depth tenant behind missed holds],
+    );
+    for guest in &guests.all {
+        let (name, running) = (guest.settings.name.as_str(), guest.running());
+        let tenant = running.map(|it| it.account.tenant);
+        let held = tenant.map(|it| around.handlers.grants().held(Subject::Tenant(it)));
+        table.row(cells! {
+            name, &*guest.settings.parent, guests.zone_of(name).unwrap_or_default(),
+            guests.ancestry(name).count(), tenant.map(|it| it.index()),
+            running.map_or(0, |it| guests.zones.changes - it.subscription.seen),
+            running.map_or(0, |it| it.subscription.missed), format_args!("{}", held.unwrap_or_default())
+        });
+    }
+    Ok(())
+}
+
+fn zones(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
+    let guests = around.get::<Guests>();
+    let mut table = report.table(
+        "zones",
+        columns![name parent machines own_rules inherited_rules],
+    );
+    for (name, parent) in &guests.zones.all {
+        let machines = guests
+            .all
+            .iter()
+            .filter(|it| guests.zone_of(&it.settings.name) == Some(name));
+        let own = guests.zones.rules.get(name).map_or(0, |it| it.len());
+        table.row(cells! { &**name, &**parent, machines.count(), own, guests.rules_of(name).count() - own });
+    }
+    Ok(())
+}
+
+fn policies(call: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
+    let guests = around.get::<Guests>();
+    call.text(0)
+        .map_or(Ok(()), |name| guests.check_known(name))?;
+    let mut table = report.table("rules", columns![of number rule]);
+    let show = |(of, number, rule): (&str, usize, &super::ZoneRule)| {
+        table.row(cells! { of, number, format_args!("{rule}") });
+    };
+    let all = guests
+        .zones
+        .rules
+        .iter()
+        .flat_map(|(of, rules)| (1..).zip(rules).map(|(number, rule)| (&**of, number, rule)));
+    match call.text(0) {
+        Some(name) => guests.rules_of(name).for_each(show),
+        None => all.for_each(show),
+    }
+    Ok(())
+}
+
+fn load(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
+    let mut table = report.table(
+        "load",
+        columns![name busy_ns filters packets denied comparisons],
+    );
+    for guest in &around.get::<Guests>().all {
+        let (load, filters) = (
+            guest.statistics.filter,
+            guest.running().map_or(0, |it| it.policy.packets.len()),
+        );
+        table.row(cells! {
+            &*guest.settings.name, guest.statistics.busy, filters, load.packets, load.denied, load.comparisons
+        });
+    }
+    Ok(())
+}
+
+fn create(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
+    around
+        .get_mut::<Guests>()
+        .add_zone(name_in(call), call.text(1).unwrap_or_default())?;
+    done("created zone", call, report)
+}
+
+fn delete(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
+    let (guests, name) = (around.get_mut::<Guests>(), name_in(call));
+    let index = guests.zones.all.iter().position(|it| it.0 == name);
+    let index = index.ok_or("no zone has that name; see scalability zones")?;
+    guests.check_childless(name)?;
+    guests.zones.all.remove(index);
+    guests.remove(name);
+    done("deleted zone", call, report)
+}
+
+fn add(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
+    let (now, line) = (around.now(), call.arguments[1..].join(" "));
+    around
+        .get_mut::<Guests>()
+        .add_rules(now, name_in(call), &[line])?;
+    done("added the rule to", call, report)
+}
+
+fn remove(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
+    let (now, index) = (around.now(), call.number(1).unwrap_or(1) as usize - 1);
+    let guests = around.get_mut::<Guests>();
+    let rules = guests
+        .zones
+        .rules
+        .get_mut(name_in(call))
+        .filter(|it| index < it.len());
+    rules
+        .ok_or("there is no such rule; see scalability policies")?
+        .remove(index);
+    guests.announce(now, name_in(call));
+    done("removed the rule from", call, report)
+}

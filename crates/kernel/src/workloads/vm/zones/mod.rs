@@ -1,0 +1,283 @@
+//! Zones: a tree of rules, and the queue that brings changes to machines.
+//!
+//! Invariants: zones and machines share their names; a parent is older than its children and outlives them, so there
+//! are no cycles; the nearest rule holds.
+
+mod commands;
+mod rule;
+
+pub use commands::ROWS;
+pub use rule::{Policy, ZoneRule};
+
+use super::Guests;
+use super::running::Running;
+use super::settings::parse_name;
+use crate::subsystem::Around;
+use alloc::collections::{BTreeMap, VecDeque};
+use alloc::string::String;
+use alloc::vec::Vec;
+use rayos_base::failure::{Failure, shown};
+use rayos_base::log::Level;
+use rayos_base::metric::Usage;
+use rayos_base::time::{Duration, Instant};
+
+limits! {
+    /// Zones of virtual machines.
+    ZONES_MAX = 16;
+    /// Rules about capabilities and quotas, of all zones and machines.
+    ZONE_RULES_MAX = 256;
+    /// Packet rules of all zones and machines; each machine checks only those that it inherits.
+    ZONE_FILTERS_MAX = 2048;
+    /// Changes of rules that wait for paused machines; one that has missed some reads all rules anew.
+    ZONE_BROADCASTS_MAX = 512;
+}
+
+/// Machines that take changes in one tick.
+const DELIVERIES_MAX: usize = 8;
+
+#[derive(Default)]
+pub struct Zones {
+    /// Each with its parent, which may be empty.
+    pub all: Vec<(String, String)>,
+    pub rules: BTreeMap<String, Vec<ZoneRule>>,
+    /// The latest changes: whose rules, and when.
+    queue: VecDeque<(String, Instant)>,
+    /// Since boot.
+    pub changes: u64,
+    /// From the latest change until the last machine had it.
+    delivery: Option<Duration>,
+    zones_refused: u64,
+    /// Of `ZONE_RULES_MAX` and `ZONE_FILTERS_MAX`.
+    rules_refused: [u64; 2],
+}
+
+/// A machine's place in the queue of changes.
+#[derive(Default)]
+pub struct Subscription {
+    pub seen: u64,
+    missed: u64,
+}
+
+impl Zones {
+    fn count(&self, is_filter: bool) -> usize {
+        self.rules
+            .values()
+            .flatten()
+            .filter(|it| it.is_filter() == is_filter)
+            .count()
+    }
+
+    pub fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {
+        visit(&usage!(ZONES_MAX, used: self.all.len(), refused: self.zones_refused));
+        visit(&usage!(ZONE_RULES_MAX, used: self.count(false), refused: self.rules_refused[0]));
+        visit(&usage!(ZONE_FILTERS_MAX, used: self.count(true), refused: self.rules_refused[1]));
+        visit(&usage!(ZONE_BROADCASTS_MAX, used: self.queue.len()).ring());
+    }
+
+    fn has_news_for(&self, running: &Running) -> bool {
+        running.subscription.seen < self.changes && !running.is_held()
+    }
+}
+
+impl Guests {
+    /// `None` if no zone and no machine has that name.
+    pub(super) fn parent_of(&self, name: &str) -> Option<&str> {
+        let zone = self
+            .zones
+            .all
+            .iter()
+            .find(|it| it.0 == name)
+            .map(|it| &*it.1);
+        zone.or_else(|| Some(&self.get(name).ok()?.settings.parent))
+    }
+
+    /// Itself, its parent, and so on.
+    fn ancestry<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a str> {
+        core::iter::successors(Some(name), |name| {
+            self.parent_of(name).filter(|it| !it.is_empty())
+        })
+    }
+
+    pub(super) fn zone_of<'a>(&'a self, name: &'a str) -> Option<&'a str> {
+        self.ancestry(name).find(|it| self.get(it).is_err())
+    }
+
+    /// The rules that hold for it, the nearest first: whose each is, and its number there.
+    pub(super) fn rules_of<'a>(
+        &'a self,
+        name: &'a str,
+    ) -> impl Iterator<Item = (&'a str, usize, &'a ZoneRule)> {
+        let mut nearer: Vec<&ZoneRule> = Vec::new();
+        let all = self.ancestry(name).flat_map(|of| {
+            (1..)
+                .zip(self.zones.rules.get(of).into_iter().flatten())
+                .map(move |(number, rule)| (of, number, rule))
+        });
+        all.filter(move |&(_, _, rule)| {
+            let holds = !nearer.iter().any(|it| it.overrides(rule));
+            nearer.extend((holds && !rule.is_filter()).then_some(rule));
+            holds
+        })
+    }
+
+    pub(super) fn policy_of(&self, name: &str) -> Policy {
+        Policy::of(self.rules_of(name).map(|(_, _, rule)| rule))
+    }
+
+    fn check_known(&self, name: &str) -> Result<(), Failure> {
+        let unknown = || {
+            Failure::new(format_args!(
+                "there is no zone or machine \"{}\"; see scalability zones",
+                shown(name)
+            ))
+        };
+        self.parent_of(name).map(drop).ok_or_else(unknown)
+    }
+
+    pub(super) fn check_place(&self, name: &str, parent: &str) -> Result<(), Failure> {
+        match self.parent_of(name) {
+            Some(_) => Err("a zone or virtual machine has that name already".into()),
+            None if parent.is_empty() => Ok(()),
+            // It may be about to leave this node.
+            None if self.get(parent).is_ok_and(|it| {
+                it.state() == "stopping" || it.running().is_some_and(|it| it.has_moved)
+            }) =>
+            {
+                Err("the parent is stopping; try again".into())
+            }
+            None => self.check_known(parent),
+        }
+    }
+
+    pub(super) fn check_childless(&self, name: &str) -> Result<(), Failure> {
+        let zones = self.zones.all.iter().map(|it| (&*it.0, &it.1));
+        let machines = self
+            .all
+            .iter()
+            .map(|it| (&*it.settings.name, &it.settings.parent));
+        match zones.chain(machines).find(|(_, parent)| *parent == name) {
+            Some((child, _)) => Err(Failure::new(format_args!(
+                "{name} is the parent of {child}; delete that first"
+            ))),
+            None => Ok(()),
+        }
+    }
+
+    pub(super) fn add_zone(&mut self, name: &str, parent: &str) -> Result<(), Failure> {
+        self.check_place(&parse_name(name)?, parent)?;
+        if self.get(parent).is_ok() {
+            return Err("the parent of a zone must be a zone".into());
+        }
+        if self.zones.all.len() == ZONES_MAX {
+            self.zones.zones_refused += 1;
+            return Err("too many zones; delete one".into());
+        }
+        self.zones.all.push((name.into(), parent.into()));
+        self.is_changed = true;
+        Ok(())
+    }
+
+    /// A rule replaces one of the same owner that it overrides. Either all are added or none.
+    pub(super) fn add_rules(
+        &mut self,
+        now: Instant,
+        of: &str,
+        lines: &[String],
+    ) -> Result<(), Failure> {
+        self.check_known(of)?;
+        let mut counts = [false, true].map(|is_filter| self.zones.count(is_filter));
+        let mut rules = self.zones.rules.get(of).cloned().unwrap_or_default();
+        for line in lines {
+            let rule = ZoneRule::parse(line)?;
+            let table = usize::from(rule.is_filter());
+            if !rule.is_filter()
+                && let Some(older) = rules.iter_mut().find(|it| rule.overrides(it))
+            {
+                *older = rule;
+            } else if counts[table] < [ZONE_RULES_MAX, ZONE_FILTERS_MAX][table] {
+                counts[table] += 1;
+                rules.push(rule);
+            } else {
+                self.zones.rules_refused[table] += 1;
+                return Err("too many rules; remove one".into());
+            }
+        }
+        self.zones.rules.insert(of.into(), rules);
+        self.announce(now, of);
+        Ok(())
+    }
+
+    fn announce(&mut self, now: Instant, of: &str) {
+        let zones = &mut self.zones;
+        if zones.queue.len() == ZONE_BROADCASTS_MAX {
+            zones.queue.pop_front();
+        }
+        zones.queue.push_back((of.into(), now));
+        (zones.changes, zones.delivery, self.is_changed) = (zones.changes + 1, None, true);
+    }
+
+    pub(super) fn is_broadcast_due(&self) -> bool {
+        self.running()
+            .filter(|it| self.zones.has_news_for(it))
+            .any(|it| !it.machine.is_busy())
+    }
+
+    /// Brings changes to the machines that are furthest behind.
+    pub(super) fn broadcast(&mut self, around: &mut Around) {
+        for _ in 0..DELIVERIES_MAX {
+            let behind = self.all.iter().enumerate().filter_map(|(index, guest)| {
+                let running = guest
+                    .running()
+                    .filter(|it| self.zones.has_news_for(it) && !it.machine.is_busy())?;
+                Some((running.subscription.seen, index))
+            });
+            let Some((seen, index)) = behind.min() else {
+                return;
+            };
+            self.deliver(around, index, seen);
+            if self.zones.delivery.is_none()
+                && !self.running().any(|it| self.zones.has_news_for(it))
+            {
+                self.zones.delivery = self
+                    .zones
+                    .queue
+                    .back()
+                    .map(|(_, at)| around.now().since(*at));
+            }
+        }
+    }
+
+    fn deliver(&mut self, around: &mut Around, index: usize, seen: u64) {
+        let (name, unseen) = (
+            self.all[index].settings.name.clone(),
+            self.zones.changes - seen,
+        );
+        let missed = unseen.saturating_sub(self.zones.queue.len() as u64);
+        let has_changed = |of| {
+            self.zones
+                .queue
+                .iter()
+                .rev()
+                .take(unseen as usize)
+                .any(|it| it.0 == of)
+        };
+        let policy =
+            (missed > 0 || self.ancestry(&name).any(has_changed)).then(|| self.policy_of(&name));
+        if let Ok(running) = self.all[index].running_mut()
+            && policy.is_none_or(|it| running.maybe_enforce(around, it))
+        {
+            running.subscription.seen = self.zones.changes;
+            running.subscription.missed += missed;
+            if missed > 0 {
+                let (first, last) = (seen + 1, seen + missed);
+                around.note(
+                    Level::Warn,
+                    "vm",
+                    format_args!(
+                        "{name} missed changes {first} to {last}; it has read all rules anew"
+                    ),
+                );
+            }
+        }
+    }
+}

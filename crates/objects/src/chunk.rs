@@ -1,0 +1,193 @@
+//! Chunks: 16 blocks, each with its version and its writer's checksum.
+//!
+//! On a node's volume a chunk is a header block with the stamps, then the data. One write holds both, so a power cut
+//! cannot separate them.
+
+use crate::DISTSTORE_SHARDS;
+use alloc::vec;
+use alloc::vec::Vec;
+use core::ops::Range;
+use rayos_base::crc32c::crc32c;
+pub use rayos_base::disk::BLOCK_BYTES;
+use serde::{Deserialize, Serialize};
+
+pub const CHUNK_BLOCKS: usize = 16;
+pub const CHUNK_BYTES: usize = CHUNK_BLOCKS * BLOCK_BYTES;
+pub const STORED_BLOCKS: u64 = CHUNK_BLOCKS as u64 + 1;
+/// The address space: 8 TiB.
+pub const CHUNKS: u64 = 1 << 27;
+/// Neighbours in one shard; they fill about one page of the volume's block map.
+const STRIPE_CHUNKS: u64 = 16;
+
+/// The higher stamp wins. That of a block that was never written is all zeros, as a hole in the volume is.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub struct Stamp {
+    pub epoch: u64,
+    pub serial: u64,
+    pub checksum: u32,
+}
+
+/// Blocks within one chunk.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct Span {
+    pub chunk: u64,
+    pub first: usize,
+    pub count: usize,
+}
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub struct Blocks {
+    pub stamps: Vec<Stamp>,
+    /// Empty if only the stamps were asked for. It follows the encoded message.
+    #[serde(skip)]
+    pub data: Vec<u8>,
+}
+
+pub const fn shard_of(chunk: u64) -> usize {
+    (chunk / STRIPE_CHUNKS) as usize % DISTSTORE_SHARDS
+}
+
+/// The parts of these ranges of chunks that belong to a shard.
+pub fn stripes(ranges: &[Range<u64>], shard: usize) -> impl Iterator<Item = Range<u64>> {
+    const ROW: u64 = STRIPE_CHUNKS * DISTSTORE_SHARDS as u64;
+    ranges.iter().flat_map(move |range| {
+        let starts = (range.start / ROW * ROW + shard as u64 * STRIPE_CHUNKS..range.end)
+            .step_by(ROW as usize);
+        starts
+            .map(|start| start.max(range.start)..range.end.min(start + STRIPE_CHUNKS))
+            .filter(|it| !it.is_empty())
+    })
+}
+
+pub fn is_stripe(chunks: &Range<u64>) -> bool {
+    chunks.end <= CHUNKS && (1..=STRIPE_CHUNKS).contains(&chunks.end.saturating_sub(chunks.start))
+}
+
+/// The finalizer of SplitMix64.
+pub const fn mix(mut value: u64) -> u64 {
+    value = (value ^ value >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    value = (value ^ value >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
+    value ^ value >> 31
+}
+
+impl Span {
+    pub const fn whole(chunk: u64) -> Self {
+        Self {
+            chunk,
+            first: 0,
+            count: CHUNK_BLOCKS,
+        }
+    }
+
+    /// Splits a range of blocks, counted from the start of a chunk.
+    pub fn split(base: u64, mut blocks: Range<u64>) -> impl Iterator<Item = Self> {
+        core::iter::from_fn(move || {
+            let (chunk, first) = (
+                base + blocks.start / CHUNK_BLOCKS as u64,
+                blocks.start as usize % CHUNK_BLOCKS,
+            );
+            let count = (CHUNK_BLOCKS - first).min((blocks.end - blocks.start) as usize);
+            blocks.start += count as u64;
+            (count > 0).then_some(Self {
+                chunk,
+                first,
+                count,
+            })
+        })
+    }
+
+    pub const fn is_valid(self) -> bool {
+        self.chunk < CHUNKS && self.first.saturating_add(self.count) <= CHUNK_BLOCKS
+    }
+}
+
+impl Blocks {
+    /// Pads the data to whole blocks.
+    pub fn stamped(epoch: u64, serial: u64, mut data: Vec<u8>) -> Self {
+        data.resize(data.len().next_multiple_of(BLOCK_BYTES), 0);
+        let stamps = data.chunks(BLOCK_BYTES).map(|block| Stamp {
+            epoch,
+            serial,
+            checksum: crc32c(block),
+        });
+        Self {
+            stamps: stamps.collect(),
+            data,
+        }
+    }
+
+    /// From a header, with or without the data behind it.
+    pub fn parse(mut stored: Vec<u8>) -> Option<Self> {
+        let stamps: [Stamp; CHUNK_BLOCKS] =
+            postcard::from_bytes(stored.get(..BLOCK_BYTES)?).ok()?;
+        stored.drain(..BLOCK_BYTES);
+        Some(Self {
+            stamps: stamps.into(),
+            data: stored,
+        })
+    }
+
+    /// The header of a whole chunk, and so many of its blocks.
+    pub fn emit(&self, count: usize) -> Vec<u8> {
+        let mut stored = vec![0; BLOCK_BYTES];
+        let header = postcard::to_slice(&self.stamps.as_chunks::<CHUNK_BLOCKS>().0[0], &mut stored);
+        invariant!(header.is_ok(), "the stamps of a chunk fit into a block");
+        [&stored, &self.data[..count * BLOCK_BYTES]].concat()
+    }
+
+    /// Blocks up to the last one that was written.
+    pub fn used(&self) -> usize {
+        self.stamps
+            .iter()
+            .rposition(|it| it.epoch > 0)
+            .map_or(0, |last| last + 1)
+    }
+
+    pub fn has_data(&self) -> bool {
+        self.data.len() == self.stamps.len() * BLOCK_BYTES
+    }
+
+    pub fn is_intact(&self) -> bool {
+        let mut blocks = self.stamps.iter().zip(self.data.chunks(BLOCK_BYTES));
+        blocks.all(|(stamp, block)| stamp.epoch == 0 || stamp.checksum == crc32c(block))
+    }
+
+    pub fn digest(&self) -> u64 {
+        let words = self
+            .stamps
+            .iter()
+            .flat_map(|it| [it.epoch, it.serial, it.checksum.into()]);
+        words.fold(1, |digest, word| mix(digest ^ word))
+    }
+
+    pub fn cut(self, span: Span) -> Self {
+        let (first, end) = (span.first, span.first + span.count);
+        if span.count == self.stamps.len() {
+            return self;
+        }
+        let data = self.data.get(first * BLOCK_BYTES..end * BLOCK_BYTES);
+        Self {
+            stamps: self.stamps[first..end].into(),
+            data: data.unwrap_or_default().into(),
+        }
+    }
+
+    /// Takes the blocks that are newer; says whether there were any.
+    pub fn merge(&mut self, first: usize, other: &Self) -> bool {
+        let mut has_changed = false;
+        let own = self
+            .stamps
+            .iter_mut()
+            .zip(self.data.chunks_mut(BLOCK_BYTES))
+            .skip(first);
+        for ((stamp, block), (newer, data)) in
+            own.zip(other.stamps.iter().zip(other.data.chunks(BLOCK_BYTES)))
+        {
+            if *newer > *stamp {
+                (*stamp, has_changed) = (*newer, true);
+                block.copy_from_slice(data);
+            }
+        }
+        has_changed
+    }
+}

@@ -1,0 +1,98 @@
+//! The states of replicas, from the map and from the nodes' heartbeats.
+
+use crate::DISTSTORE_SHARDS;
+use crate::map::Member;
+use crate::node::Node;
+use alloc::vec::Vec;
+
+#[derive(Clone, Copy, PartialEq, Debug)]
+pub enum ReplicaState {
+    Healthy,
+    /// It is being compared with the others.
+    Syncing,
+    /// It has damaged chunks, or may have missed writes.
+    Degraded,
+    Failed,
+    /// It is being filled, for one that is lost or missing.
+    Recovering,
+    /// It is being filled, for one on another node that still works.
+    Rebalancing,
+    /// It has moved away, and its data is not freed yet.
+    Archived,
+}
+
+impl ReplicaState {
+    pub const NAMES: [&str; 7] = [
+        "healthy",
+        "syncing",
+        "degraded",
+        "failed",
+        "recovering",
+        "rebalancing",
+        "archived",
+    ];
+}
+
+impl Node {
+    pub fn is_fit(&self, member: Member) -> bool {
+        self.heartbeat_of(member.node)
+            .and_then(|it| it.disk)
+            .is_some_and(|it| it.id == member.disk && it.is_writable)
+    }
+
+    /// Their nodes and states.
+    pub fn replicas(&self, index: usize) -> Vec<(u8, ReplicaState)> {
+        let map = self.map();
+        let (shard, heartbeat) = (&map.shards[index], |node| {
+            self.heartbeat_of(node).unwrap_or_default()
+        });
+        let state = |member: Member| match (
+            shard.moving.filter(|it| it.to == member),
+            heartbeat(member.node),
+        ) {
+            _ if !self.is_fit(member) => ReplicaState::Failed,
+            (Some(moving), _) if moving.from.is_none_or(|it| map.is_lost(it)) => {
+                ReplicaState::Recovering
+            }
+            (Some(_), _) => ReplicaState::Rebalancing,
+            (_, it) if it.behind.has(index) || it.damaged.has(index) => ReplicaState::Degraded,
+            (_, it) if it.syncing.has(index) => ReplicaState::Syncing,
+            _ => ReplicaState::Healthy,
+        };
+        let archived = map
+            .nodes
+            .keys()
+            .filter(|it| !shard.is_on(**it) && heartbeat(**it).stored.has(index));
+        shard
+            .holders()
+            .map(|it| (it.node, state(it)))
+            .chain(archived.map(|it| (*it, ReplicaState::Archived)))
+            .collect()
+    }
+
+    pub fn health(&self) -> &'static str {
+        let map = self.map();
+        let is_healthy = |shard| {
+            self.replicas(shard)
+                .iter()
+                .all(|it| it.1 == ReplicaState::Healthy)
+        };
+        if !map
+            .shards
+            .iter()
+            .all(|shard| shard.is_quorum(&|it| self.is_fit(it)))
+        {
+            "unavailable"
+        } else if map
+            .shards
+            .iter()
+            .any(|shard| shard.members.iter().filter(|it| self.is_fit(**it)).count() < map.replicas)
+        {
+            "degraded"
+        } else if (0..DISTSTORE_SHARDS).all(is_healthy) && map.is_placed() {
+            "healthy"
+        } else {
+            "syncing"
+        }
+    }
+}

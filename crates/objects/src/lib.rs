@@ -1,0 +1,82 @@
+//! Distributed storage: block volumes and objects, replicated over nodes.
+//!
+//! All data lies in one address space of chunks. The `catalog`, a hash of the replicated store, says what a range of it
+//! belongs to, and the `map` in the catalog says which nodes hold it. The data itself does not pass through Raft: it goes
+//! to a majority of its replicas (`quorum`), so a dead node needs no election and no new map.
+#![cfg_attr(target_os = "none", no_std)]
+#![forbid(unsafe_code)]
+
+extern crate alloc;
+#[macro_use]
+extern crate rayos_base;
+
+pub mod catalog;
+pub mod chunk;
+pub mod error;
+pub mod health;
+pub mod map;
+pub mod node;
+pub mod objects;
+pub mod peer;
+mod quorum;
+mod repair;
+pub mod replica;
+pub mod s3;
+#[cfg(test)]
+mod tests;
+mod upkeep;
+mod volume;
+
+pub use chunk::Blocks;
+pub use map::Map;
+pub use objects::Object;
+
+/// The table of the system keyspace that holds the catalog.
+pub const CATALOG: &str = "diststore";
+
+limits! {
+    /// Nodes that hold replicas; each sends heartbeats to all others.
+    DISTSTORE_NODES_MAX = 16;
+    /// Units of placement: 48 replicas for each of 16 nodes.
+    DISTSTORE_SHARDS = 256;
+    /// Distributed volumes, as many as local ones.
+    DISTSTORE_VOLUMES_MAX = 32;
+    /// Chunks that a node's users read at a time, and as many that they write; more wait.
+    DISTSTORE_TRANSFERS_MAX = 8;
+    /// Requests of other nodes that a replica has accepted; their senders repeat refused ones.
+    DISTSTORE_SERVED_MAX = 64;
+    /// Damaged chunks that wait for repair; a scrub finds the others again.
+    DISTSTORE_DAMAGED_MAX = 1024;
+    /// S3 requests at a time; more wait in TCP. Idle connections do not count.
+    S3_REQUESTS_MAX = 16;
+}
+
+counters! {
+    /// What the distributed storage of this node has done.
+    pub struct Counters: "diststore" {
+        /// Bytes that users of this node have read.
+        read_bytes,
+        /// Bytes that users of this node have written.
+        written_bytes,
+        /// Reads and writes that were repeated because too few replicas answered.
+        retries,
+        /// Reads and writes that failed.
+        failed,
+        /// Requests of other nodes that found no room.
+        refused,
+        /// Chunks that this node has copied from other replicas.
+        copied,
+        /// Chunks that a scrub has checked on this node.
+        scrubbed,
+        /// Chunks on this node that were found damaged.
+        damaged,
+        /// Damaged chunks that were replaced.
+        repaired,
+        /// Requests of S3 clients.
+        s3_requests,
+        /// S3 requests that were answered with an error.
+        s3_errors,
+        /// Stalled S3 connections without a valid signature that were closed to make room.
+        s3_evicted,
+    }
+}

@@ -1,0 +1,266 @@
+//! The map: which nodes hold a shard, and which node may write to a volume.
+//!
+//! Every change raises the epoch. Requests name their epoch, and replicas refuse older ones than they have seen.
+//! Invariant: a shard changes one member at a time, and meanwhile needs majorities of both the old and the new members.
+
+use crate::DISTSTORE_SHARDS;
+use crate::chunk::{CHUNK_BYTES, CHUNKS, mix};
+use alloc::collections::BTreeMap;
+use alloc::string::String;
+use alloc::vec;
+use alloc::vec::Vec;
+use core::ops::Range;
+use serde::de::Error;
+use serde::{Deserialize, Deserializer, Serialize};
+
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+pub struct Map {
+    /// Random; names the volume on each node, so that data of another cluster is never taken for ours.
+    pub id: u32,
+    pub epoch: u64,
+    pub replicas: usize,
+    /// The size of the address space.
+    pub chunks: u64,
+    pub arena: Arena,
+    pub nodes: BTreeMap<u8, NodeRecord>,
+    pub volumes: BTreeMap<String, Volume>,
+    pub shards: Vec<Shard>,
+}
+
+/// The free range that extents are taken from. What still lies there was written before its epoch.
+#[derive(Clone, Copy, PartialEq, Serialize, Deserialize)]
+pub struct Arena {
+    pub end: u64,
+    pub epoch: u64,
+}
+
+#[derive(Clone, Copy, PartialEq, Debug, Serialize, Deserialize)]
+pub struct Extent {
+    #[serde(deserialize_with = "at_most::<CHUNKS, _>")]
+    pub first: u64,
+    #[serde(deserialize_with = "at_most::<{ CHUNKS * CHUNK_BYTES as u64 }, _>")]
+    pub bytes: u64,
+    /// That of its arena. Older blocks are not its own.
+    pub epoch: u64,
+}
+
+#[derive(Clone, Copy, Default, PartialEq, Debug, Serialize, Deserialize)]
+pub struct NodeRecord {
+    pub disk: u32,
+    /// Recording it raises the epoch, so the stamps of this boot are above those of earlier ones.
+    pub boot: u64,
+    pub is_out: bool,
+    pub is_drained: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Serialize, Deserialize)]
+pub struct Volume {
+    /// The epoch of its creation.
+    pub id: u64,
+    pub extent: Extent,
+    pub writer: u8,
+    /// The epoch in which that node became its writer.
+    pub attached: u64,
+    pub consistency: Consistency,
+}
+
+#[derive(Clone, Copy, PartialEq, Debug, Serialize, Deserialize)]
+pub enum Consistency {
+    Strong,
+    Causal,
+    Eventual,
+}
+
+/// A node with a new disk is another member: it has forgotten what it confirmed.
+#[derive(Clone, Copy, PartialEq, Debug, Serialize, Deserialize)]
+pub struct Member {
+    pub node: u8,
+    pub disk: u32,
+}
+
+#[derive(Clone, Default, PartialEq, Debug, Serialize, Deserialize)]
+pub struct Shard {
+    pub members: Vec<Member>,
+    pub moving: Option<Move>,
+}
+
+#[derive(Clone, Copy, PartialEq, Debug, Serialize, Deserialize)]
+pub struct Move {
+    pub from: Option<Member>,
+    pub to: Member,
+    /// Tells it from an earlier move that was cancelled.
+    pub epoch: u64,
+}
+
+#[derive(Clone, Copy, Default, PartialEq, Debug, Serialize, Deserialize)]
+pub struct ShardSet([u128; DISTSTORE_SHARDS / 128]);
+
+fn at_most<'a, const MAX: u64, D: Deserializer<'a>>(record: D) -> Result<u64, D::Error> {
+    let number = Some(u64::deserialize(record)?).filter(|it| *it <= MAX);
+    number.ok_or_else(|| D::Error::custom("out of range"))
+}
+
+impl Consistency {
+    pub const NAMES: &[&str] = &["strong", "causal", "eventual"];
+
+    pub fn parse(word: &str) -> Option<Self> {
+        [Self::Strong, Self::Causal, Self::Eventual]
+            .into_iter()
+            .find(|it| it.name() == word)
+    }
+
+    pub const fn name(self) -> &'static str {
+        Self::NAMES[self as usize]
+    }
+}
+
+impl Extent {
+    pub const fn chunks(&self) -> Range<u64> {
+        self.first..self.first + self.bytes.div_ceil(CHUNK_BYTES as u64)
+    }
+}
+
+impl ShardSet {
+    pub const ALL: Self = Self([u128::MAX; _]);
+
+    pub const fn has(&self, shard: usize) -> bool {
+        self.0[shard / 128] >> (shard % 128) & 1 == 1
+    }
+
+    pub const fn set(&mut self, shard: usize, is_in: bool) {
+        let word = &mut self.0[shard / 128];
+        *word = *word & !(1 << (shard % 128)) | (is_in as u128) << (shard % 128);
+    }
+
+    pub fn add(&mut self, other: Self) {
+        self.0 = core::array::from_fn(|at| self.0[at] | other.0[at]);
+    }
+
+    pub fn count(&self) -> u32 {
+        self.0.iter().map(|word| word.count_ones()).sum()
+    }
+}
+
+impl Shard {
+    /// All that get writes.
+    pub fn holders(&self) -> impl Iterator<Item = Member> {
+        self.members
+            .iter()
+            .copied()
+            .chain(self.moving.map(|it| it.to))
+    }
+
+    pub fn is_on(&self, node: u8) -> bool {
+        self.holders().any(|it| it.node == node)
+    }
+
+    fn next_members(&self) -> impl Iterator<Item = Member> {
+        self.holders()
+            .filter(|it| self.moving.is_none_or(|moving| moving.from != Some(*it)))
+    }
+
+    pub fn is_quorum(&self, agrees: &dyn Fn(Member) -> bool) -> bool {
+        let vote = |member| if agrees(member) { 1 } else { -1 };
+        self.members.iter().copied().map(vote).sum::<i32>() > 0
+            && self.next_members().map(vote).sum::<i32>() > 0
+    }
+
+    /// Does every majority include one of them?
+    pub fn is_covered(&self, agrees: &dyn Fn(Member) -> bool) -> bool {
+        2 * self.members.iter().filter(|it| agrees(**it)).count() >= self.members.len()
+    }
+
+    pub fn finish_move(&mut self) {
+        *self = Self {
+            members: self.next_members().collect(),
+            moving: None,
+        };
+    }
+}
+
+impl Map {
+    pub fn new(id: u32, replicas: usize, chunks: u64) -> Self {
+        Self {
+            id,
+            epoch: 1,
+            replicas,
+            chunks,
+            arena: Arena {
+                end: chunks,
+                epoch: 1,
+            },
+            nodes: BTreeMap::new(),
+            volumes: BTreeMap::new(),
+            shards: vec![Shard::default(); DISTSTORE_SHARDS],
+        }
+    }
+
+    pub fn volume(&self, id: u64) -> Option<Volume> {
+        self.volumes.values().find(|it| it.id == id).copied()
+    }
+
+    /// Was it given up, or its disk replaced?
+    pub fn is_lost(&self, member: Member) -> bool {
+        self.nodes
+            .get(&member.node)
+            .is_none_or(|it| it.is_out || it.disk != member.disk)
+    }
+
+    /// Starts the next move of each shard. Rendezvous hashing moves only the share of a node that comes or goes.
+    pub fn plan(&mut self) {
+        let usable = self
+            .nodes
+            .iter()
+            .filter(|(_, it)| !it.is_out && !it.is_drained);
+        let mut usable: Vec<_> = usable
+            .map(|(node, it)| Member {
+                node: *node,
+                disk: it.disk,
+            })
+            .collect();
+        for index in 0..self.shards.len() {
+            usable.sort_unstable_by_key(|it| mix((index as u64) << 8 | u64::from(it.node)));
+            let wanted = &usable[..self.replicas.min(usable.len())];
+            if self.shards[index].members.is_empty() {
+                self.shards[index].members = wanted.into();
+            }
+            let Shard { members, moving } = &self.shards[index];
+            self.shards[index].moving = moving
+                .filter(|it| usable.contains(&it.to))
+                .or_else(|| self.next_move(members, wanted));
+        }
+        let is_needed = |node| {
+            self.shards.iter().any(|it| it.is_on(node))
+                || self.volumes.values().any(|it| it.writer == node)
+        };
+        self.nodes.retain(|node, it| !it.is_out || is_needed(*node));
+    }
+
+    /// Is every replica where it belongs?
+    pub fn is_placed(&self) -> bool {
+        let mut planned = self.clone();
+        planned.plan();
+        self.shards
+            .iter()
+            .zip(planned.shards)
+            .all(|(now, next)| *now == next && next.moving.is_none())
+    }
+
+    fn next_move(&self, members: &[Member], wanted: &[Member]) -> Option<Move> {
+        let old_disk = |new: &Member| members.iter().find(|it| it.node == new.node);
+        let to = *wanted
+            .iter()
+            .filter(|it| !members.contains(it))
+            .max_by_key(|it| old_disk(it).is_some())?;
+        let unwanted = members
+            .iter()
+            .filter(|it| !wanted.contains(it))
+            .max_by_key(|it| self.is_lost(**it));
+        let from = old_disk(&to).or(unwanted.filter(|_| members.len() >= self.replicas));
+        Some(Move {
+            from: from.copied(),
+            to,
+            epoch: self.epoch,
+        })
+    }
+}

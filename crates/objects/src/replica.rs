@@ -1,0 +1,206 @@
+//! A node as a replica: keeps the newest version of each block it is sent.
+//!
+//! Invariants: only durable data is shown; after a request of an epoch, none of an older one touches that chunk; a
+//! damaged chunk takes part in nothing until it is replaced.
+
+use crate::DISTSTORE_DAMAGED_MAX;
+use crate::chunk::{BLOCK_BYTES, Blocks, CHUNK_BLOCKS, STORED_BLOCKS, Span, is_stripe, shard_of};
+use crate::map::{Map, ShardSet};
+use crate::node::{DiskOperation, DiskRequest, Node};
+use crate::peer::{Contents, Operation, Refusal, Request, Response};
+use crate::quorum::ROUND;
+use alloc::rc::Rc;
+use alloc::vec::Vec;
+use core::ops::Range;
+use rayos_base::oneshot::question;
+use rayos_base::time::Duration;
+
+/// Requests that work on the disk at a time; each has a chunk in memory.
+pub const LOCKS_MAX: usize = 12;
+/// Until then, a write that the damaged chunk had confirmed may still be looking for its majority.
+const REPAIR_AFTER: Duration = ROUND.plus(Duration::from_secs(1));
+
+/// The right to work on chunks of this node's disk.
+struct Lock {
+    _held: Rc<()>,
+    disk: u32,
+}
+
+impl Node {
+    pub async fn serve(
+        &self,
+        Request {
+            epoch,
+            disk,
+            operation,
+        }: Request,
+    ) -> Response {
+        let lock = |chunk: u64| self.lock(chunk..chunk + 1, epoch, disk);
+        let fits = |span: Span, blocks: &Blocks| {
+            span.is_valid() && blocks.stamps.len() == span.count && blocks.has_data()
+        };
+        let mut contents = Contents::default();
+        match operation {
+            Operation::Read { span, with_data } if span.is_valid() => {
+                contents.blocks = self
+                    .load_checked(&lock(span.chunk).await?, span, with_data)
+                    .await?;
+            }
+            Operation::Write(span, blocks) if fits(span, &blocks) => {
+                let lock = lock(span.chunk).await?;
+                let mut stored = self.load(&lock, span.chunk, CHUNK_BLOCKS).await?;
+                if stored.merge(span.first, &blocks) {
+                    let bytes = stored.emit(stored.used());
+                    drop((stored, blocks));
+                    self.store(&lock, span.chunk, bytes).await?;
+                }
+            }
+            Operation::Replace(span, blocks)
+                if fits(span, &blocks) && span.count == CHUNK_BLOCKS =>
+            {
+                let lock = lock(span.chunk).await?;
+                if self.state().damaged.contains_key(&span.chunk) {
+                    self.store(&lock, span.chunk, blocks.emit(CHUNK_BLOCKS))
+                        .await?;
+                    self.state().damaged.remove(&span.chunk);
+                    self.state().counters.repaired += 1;
+                }
+            }
+            Operation::Digest {
+                chunks,
+                checks_data,
+            } if is_stripe(&chunks) => {
+                for chunk in chunks {
+                    let loaded = self
+                        .load_checked(&lock(chunk).await?, Span::whole(chunk), checks_data)
+                        .await;
+                    contents.digests.push(loaded.ok().map(|it| it.digest()));
+                    self.state().counters.scrubbed += u64::from(checks_data);
+                }
+            }
+            Operation::CatchUp(shards) => self.state().own.behind.add(shards),
+            Operation::Scrub => {
+                self.state().own.unscrubbed = ShardSet::ALL;
+                // So that whoever has asked sees it at once.
+                self.beat();
+            }
+            _ => return Err(Refusal::Malformed),
+        }
+        Ok(contents)
+    }
+
+    /// Frees chunks if the newest map agrees; a node that is behind the others must not judge.
+    pub async fn discard(&self, chunks: Range<u64>, agrees: &dyn Fn(&Map) -> bool) -> Option<()> {
+        let map = Some(self.map()).filter(|it| agrees(it))?;
+        let lock = self
+            .lock(chunks.clone(), map.epoch, self.member()?.disk)
+            .await
+            .ok()?;
+        self.ask_disk(
+            &lock,
+            chunks.start,
+            (chunks.end - chunks.start) * STORED_BLOCKS,
+            DiskOperation::Discard,
+        )
+        .await
+        .ok()?;
+        self.state()
+            .damaged
+            .retain(|chunk, _| !chunks.contains(chunk));
+        Some(())
+    }
+
+    async fn lock(&self, chunks: Range<u64>, epoch: u64, disk: u32) -> Result<Lock, Refusal> {
+        let held = Rc::new(());
+        let is_free = || {
+            let locks = &mut self.state().locks;
+            locks.retain(|(_, holder)| holder.strong_count() > 0);
+            let is_apart = locks
+                .iter()
+                .all(|(it, _)| it.end <= chunks.start || chunks.end <= it.start);
+            (is_apart && locks.len() < LOCKS_MAX)
+                .then(|| locks.push((chunks.clone(), Rc::downgrade(&held))))
+        };
+        self.until(self.now() + ROUND, is_free)
+            .await
+            .ok_or(Refusal::Unavailable)?;
+        let mut state = self.state();
+        let fence = state.fence.as_mut().ok_or(Refusal::Unavailable)?;
+        *fence = epoch.max(*fence);
+        (epoch == *fence)
+            .then_some(Lock { _held: held, disk })
+            .ok_or(Refusal::OldEpoch)
+    }
+
+    async fn load_checked(
+        &self,
+        lock: &Lock,
+        span: Span,
+        with_data: bool,
+    ) -> Result<Blocks, Refusal> {
+        let count = if with_data {
+            span.first + span.count
+        } else {
+            0
+        };
+        let blocks = self.load(lock, span.chunk, count).await?.cut(span);
+        blocks
+            .is_intact()
+            .then_some(blocks)
+            .ok_or_else(|| self.on_damage(span.chunk))
+    }
+
+    /// All stamps, and the data of so many blocks.
+    async fn load(&self, lock: &Lock, chunk: u64, count: usize) -> Result<Blocks, Refusal> {
+        if self.state().damaged.contains_key(&chunk) {
+            return Err(Refusal::Damaged);
+        }
+        match self
+            .ask_disk(lock, chunk, 1 + count as u64, DiskOperation::Read)
+            .await
+            .map(Blocks::parse)
+        {
+            Ok(Some(blocks)) => Ok(blocks),
+            Ok(None) | Err(Refusal::Damaged) => Err(self.on_damage(chunk)),
+            Err(refusal) => Err(refusal),
+        }
+    }
+
+    fn on_damage(&self, chunk: u64) -> Refusal {
+        let (due, mut state) = (self.now() + REPAIR_AFTER, self.state());
+        state.counters.damaged += 1;
+        if state.damaged.len() < DISTSTORE_DAMAGED_MAX {
+            state.damaged.insert(chunk, due);
+        }
+        Refusal::Damaged
+    }
+
+    async fn store(&self, lock: &Lock, chunk: u64, bytes: Vec<u8>) -> Result<(), Refusal> {
+        self.state().own.stored.set(shard_of(chunk), true);
+        self.ask_disk(
+            lock,
+            chunk,
+            (bytes.len() / BLOCK_BYTES) as u64,
+            DiskOperation::Write(bytes),
+        )
+        .await
+        .map(drop)
+    }
+
+    async fn ask_disk(
+        &self,
+        lock: &Lock,
+        chunk: u64,
+        count: u64,
+        operation: DiskOperation,
+    ) -> Result<Vec<u8>, Refusal> {
+        let ((reply, answer), first) = (question(), chunk * STORED_BLOCKS);
+        let request = DiskRequest {
+            disk: lock.disk,
+            blocks: first..first + count,
+            operation,
+        };
+        self.state().disk_requests.push_back((request, reply));
+        self.wait(answer).await.ok_or(Refusal::Unavailable)?
+    }
+}

@@ -1,0 +1,278 @@
+//! One S3 request on its connection: the head, the body and the response.
+
+use super::request::{Request, UNSIGNED};
+use super::server::Socket;
+use super::xml::Xml;
+use super::{Handled, MALFORMED, S3Error};
+use crate::catalog::{Catalog, Edit};
+use crate::error::Outcome;
+use crate::node::{Node, PATIENCE};
+use alloc::format;
+use alloc::rc::Rc;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+use core::cell::{Cell, RefCell};
+use core::mem::{replace, take};
+use rayos_base::digest::{Hasher, Hex};
+use rayos_base::time::Duration;
+use rayos_base::wall_time::WallTime;
+use rayos_http::HttpDate;
+
+const HEAD_BYTES_MAX: usize = 8 * 1024;
+const DOCUMENT_BYTES_MAX: u64 = 256 * 1024;
+/// For a client that has not shown a signature.
+const SHORT_TIMEOUT: Duration = Duration::from_secs(3);
+const TIMEOUT: S3Error = S3Error(400, "RequestTimeout", "the client is too slow, or has left");
+const SLOW_DOWN: S3Error = S3Error(503, "SlowDown", "this access key has too many requests");
+
+pub struct Exchange {
+    pub node: Node,
+    pub request: Rc<Request>,
+    socket: Rc<RefCell<Socket>>,
+    /// Of the body.
+    unread: u64,
+    hasher: Hasher,
+    has_responded: bool,
+}
+
+/// Changes the catalog as a request with this body asks.
+type Change = fn(&Node, &Request, &str, &mut Edit<'_>) -> Outcome<Xml>;
+
+impl Exchange {
+    /// Answers what has arrived; says whether the connection can be used again.
+    pub async fn serve(node: Node, socket: Rc<RefCell<Socket>>) -> bool {
+        loop {
+            let mut exchange = Self {
+                node: node.clone(),
+                request: Rc::default(),
+                socket: socket.clone(),
+                unread: 0,
+                hasher: Hasher::default(),
+                has_responded: false,
+            };
+            let goes_on = exchange.run().await;
+            if !goes_on || socket.borrow().input.is_empty() {
+                return goes_on;
+            }
+        }
+    }
+
+    async fn run(&mut self) -> bool {
+        let mut result = self.read_head().await;
+        if result == Err(TIMEOUT) {
+            return false;
+        }
+        self.node.state().counters.s3_requests += 1;
+        if result.is_ok() {
+            result = self.handle().await;
+        }
+        if let Err(S3Error(status, code, text)) = result {
+            self.node.state().counters.s3_errors += 1;
+            let mut xml = Xml::new("Error");
+            xml.add("Code", &code).add("Message", &text);
+            // In the middle of a response, only its early end can tell the client.
+            if self.has_responded || self.send_xml(status, xml).await.is_err() {
+                return false;
+            }
+        }
+        // Closing with unread input would reset the connection before the client has read the error.
+        let (mut left, deadline) = (self.unread, self.node.now() + SHORT_TIMEOUT);
+        let drain = || {
+            let mut socket = self.socket.borrow_mut();
+            if left > 0 {
+                (left, socket.wanted) = (
+                    left.saturating_sub(take(&mut socket.input).len() as u64),
+                    8 * HEAD_BYTES_MAX,
+                );
+            }
+            socket.is_stalled = left > 0 && !socket.has_ended;
+            (!socket.is_stalled).then_some(())
+        };
+        self.node.until(deadline, drain).await;
+        self.keeps_alive()
+    }
+
+    fn keeps_alive(&self) -> bool {
+        self.request.keeps_alive && self.unread == 0 && self.socket.borrow().is_admitted
+    }
+
+    /// Waits until the key that has signed the request is within its quota.
+    pub async fn acquire_quota(&self, access_key: &str) -> Handled {
+        self.socket
+            .borrow_mut()
+            .access_key
+            .get_or_insert_with(|| access_key.into());
+        let admitted = self.wait(SHORT_TIMEOUT, |socket| socket.is_admitted.then_some(()));
+        admitted.await.map_err(|_| SLOW_DOWN)
+    }
+
+    /// Waits until `check` finds something. For an admitted request, the timeout restarts whenever bytes move.
+    async fn wait<T>(
+        &self,
+        timeout: Duration,
+        mut check: impl FnMut(&mut Socket) -> Option<T>,
+    ) -> Handled<T> {
+        let mut deadline = self.node.now() + timeout;
+        while self.node.now() < deadline {
+            if let Some(found) = self
+                .node
+                .until(deadline, || check(&mut self.socket.borrow_mut()))
+                .await
+            {
+                return Ok(found);
+            }
+            let socket = self.socket.borrow();
+            if socket.is_admitted {
+                deadline = socket.active_at + timeout;
+            }
+        }
+        Err(TIMEOUT)
+    }
+
+    /// Takes as many bytes as `find` says, once it does.
+    async fn take(
+        &self,
+        wanted: usize,
+        timeout: Duration,
+        find: &dyn Fn(&[u8]) -> Option<usize>,
+    ) -> Handled<Vec<u8>> {
+        self.socket.borrow_mut().wanted = wanted;
+        let found = self.wait(timeout, |socket| {
+            let count = find(&socket.input).or((socket.input.len() >= wanted).then_some(wanted));
+            socket.is_stalled = count.is_none() && !socket.has_ended;
+            (!socket.is_stalled).then_some(count)
+        });
+        let count = found.await?.ok_or(TIMEOUT)?;
+        let mut socket = self.socket.borrow_mut();
+        let rest = socket.input.split_off(count);
+        socket.wanted = 0;
+        Ok(replace(&mut socket.input, rest))
+    }
+
+    async fn read_head(&mut self) -> Handled {
+        let end = |bytes: &[u8]| Some(bytes.windows(4).position(|it| it == b"\r\n\r\n")? + 4);
+        self.request =
+            Request::parse(&self.take(HEAD_BYTES_MAX, SHORT_TIMEOUT, &end).await?)?.into();
+        self.unread = self.request.length;
+        Ok(())
+    }
+
+    /// Lets a client that waits for it send the body.
+    pub async fn invite(&self) -> Handled {
+        match self.request.header("expect") {
+            Some(_) => self.send(b"HTTP/1.1 100 Continue\r\n\r\n".into()).await,
+            None => Ok(()),
+        }
+    }
+
+    pub async fn read(&mut self, count: usize) -> Handled<Vec<u8>> {
+        let bytes = self.take(count, PATIENCE, &|_| None).await?;
+        self.unread -= count as u64;
+        if self.request.payload_hash() != UNSIGNED {
+            self.hasher.update(&bytes);
+        }
+        Ok(bytes)
+    }
+
+    /// Is the body the one that was signed?
+    pub fn check_body(&mut self) -> Handled {
+        let digest = Hex(&take(&mut self.hasher).finish()).to_string();
+        let is_right = [UNSIGNED, &digest].contains(&self.request.payload_hash());
+        is_right.then_some(()).ok_or(S3Error(
+            400,
+            "XAmzContentSHA256Mismatch",
+            "the body is not the one that was signed",
+        ))
+    }
+
+    pub async fn send(&self, bytes: Vec<u8>) -> Handled {
+        self.socket.borrow_mut().output = bytes;
+        let sent = self.wait(PATIENCE, |socket| {
+            (socket.output.is_empty() || socket.is_gone).then_some(!socket.is_gone)
+        });
+        sent.await?.then_some(()).ok_or(TIMEOUT)
+    }
+
+    /// Sends the head, and the start of a body of that length.
+    pub async fn respond(
+        &mut self,
+        status: u16,
+        headers: &str,
+        length: u64,
+        start: &[u8],
+    ) -> Handled {
+        let date = HttpDate(WallTime::from_secs(self.node.state().wall_secs));
+        // botocore does not understand a status without a reason.
+        let reason = if status < 400 { "OK" } else { "Error" };
+        let mut head = format!("HTTP/1.1 {status} {reason}\r\nDate: {date}\r\n{headers}");
+        if !matches!(status, 204 | 304) {
+            head += &format!("Content-Length: {length}\r\n");
+        }
+        head += if self.keeps_alive() {
+            "\r\n"
+        } else {
+            "Connection: close\r\n\r\n"
+        };
+        self.has_responded = true;
+        self.send(
+            [
+                head.as_bytes(),
+                if self.request.method == "HEAD" {
+                    &[]
+                } else {
+                    start
+                },
+            ]
+            .concat(),
+        )
+        .await
+    }
+
+    pub async fn send_xml(&mut self, status: u16, xml: Xml) -> Handled {
+        let text = xml.finish();
+        self.respond(
+            status,
+            "Content-Type: application/xml\r\n",
+            text.len() as u64,
+            text.as_bytes(),
+        )
+        .await
+    }
+
+    pub async fn show(&mut self, show: fn(&Request, &Catalog) -> Outcome<Xml>) -> Handled {
+        let request = self.request.clone();
+        let xml = self
+            .node
+            .look_up(move |catalog| show(&request, catalog))
+            .await?;
+        self.send_xml(200, xml).await
+    }
+
+    pub async fn change(&mut self, change: Change) -> Handled {
+        if self.unread > DOCUMENT_BYTES_MAX {
+            return Err(S3Error(
+                400,
+                "MaxMessageLengthExceeded",
+                "a document has at most 256 KiB",
+            ));
+        }
+        self.invite().await?;
+        let body =
+            String::from_utf8(self.read(self.unread as usize).await?).map_err(|_| MALFORMED)?;
+        self.check_body()?;
+        let xml = Rc::<Cell<Xml>>::default();
+        let (node, request, result) = (self.node.clone(), self.request.clone(), xml.clone());
+        self.node
+            .edit(move |edit| change(&node, &request, &body, edit).map(|it| result.set(it)))
+            .await?;
+        self.send_xml(
+            if self.request.method == "DELETE" {
+                204
+            } else {
+                200
+            },
+            xml.take(),
+        )
+        .await
+    }
+}

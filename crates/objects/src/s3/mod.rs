@@ -1,0 +1,125 @@
+//! The S3 interface: buckets, objects and multipart uploads over HTTP/1.1.
+//!
+//! The web server keeps requests in memory and knows a fixed set of headers; this streams gigabytes and checks
+//! signatures over any headers, so it reads its connections itself.
+
+mod buckets;
+mod exchange;
+mod objects;
+pub mod request;
+mod server;
+pub mod signature;
+mod uploads;
+pub mod xml;
+
+pub use server::{PORT, Server};
+
+use crate::error::StoreError;
+use crate::map::Consistency;
+use exchange::Exchange;
+
+/// Status, the code that clients know, and a sentence.
+#[derive(Clone, Copy, PartialEq, Debug)]
+pub struct S3Error(u16, &'static str, &'static str);
+
+type Handled<T = ()> = Result<T, S3Error>;
+
+const MALFORMED: S3Error = S3Error(400, "InvalidRequest", "the request is malformed");
+const UNSUPPORTED: S3Error = S3Error(
+    501,
+    "NotImplemented",
+    "RayOS does not have this feature of S3",
+);
+
+/// Any other one selects a feature that is missing, and must not be taken for a plain PUT or DELETE.
+const PARAMETERS: &str = "continuation-token delete delimiter encoding-type fetch-owner key-marker list-type location marker max-keys max-parts max-uploads part-number-marker partNumber prefix start-after upload-id-marker uploadId uploads x-id";
+/// Promises that must not be ignored silently.
+const REFUSED_HEADERS: [&str; 3] = [
+    "x-amz-server-side-encryption",
+    "x-amz-object-lock",
+    "x-amz-write-offset",
+];
+
+impl From<StoreError> for S3Error {
+    fn from(error: StoreError) -> Self {
+        let (status, code) = match error {
+            StoreError::NoBucket => (404, "NoSuchBucket"),
+            StoreError::NoObject => (404, "NoSuchKey"),
+            StoreError::NoUpload => (404, "NoSuchUpload"),
+            StoreError::NoAccessKey => (403, "InvalidAccessKeyId"),
+            StoreError::NotEmpty => (409, "BucketNotEmpty"),
+            StoreError::Changed => (412, "PreconditionFailed"),
+            StoreError::BadName => (400, "InvalidBucketName"),
+            StoreError::BadPart => (400, "InvalidPart"),
+            StoreError::Full | StoreError::CatalogFull => (507, "InsufficientStorage"),
+            StoreError::NoCatalog | StoreError::NoQuorum => (503, "ServiceUnavailable"),
+            _ => (500, "InternalError"),
+        };
+        Self(status, code, error.text())
+    }
+}
+
+impl Exchange {
+    /// Checks the signature against this node's copy of the catalog.
+    async fn verify(&self, signed: &signature::Signed<'_>) -> Handled {
+        let field = ["k/", signed.access_key].concat();
+        let secret = self
+            .node
+            .look_up(move |it| crate::catalog::get::<alloc::string::String>(it, &field))
+            .await?;
+        signed.check(&self.request, &secret.ok_or(StoreError::NoAccessKey)?)
+    }
+
+    async fn admit(&self) -> Handled {
+        let request = &self.request;
+        let signed = signature::Signed::of(request, self.node.state().wall_secs)?;
+        // Only the holder of a key may cause work on other nodes.
+        self.verify(&signed).await?;
+        self.acquire_quota(signed.access_key).await?;
+        let level = request.header("x-rayos-consistency").unwrap_or("strong");
+        let is_read = matches!(&*request.method, "GET" | "HEAD");
+        if Consistency::parse(level).ok_or(MALFORMED)? == Consistency::Strong || !is_read {
+            self.node.refresh().await?;
+            // The key may have been revoked in the meantime.
+            self.verify(&signed).await?;
+        }
+        let is_known =
+            |name: &str| name.starts_with("X-Amz-") || PARAMETERS.split(' ').any(|it| it == name);
+        let is_refused = |name: &str| REFUSED_HEADERS.iter().any(|it| name.starts_with(it));
+        let is_supported = request.query.keys().all(|it| is_known(it))
+            && !request.headers.keys().any(|it| is_refused(it));
+        (is_supported && !request.payload_hash().starts_with("STREAMING"))
+            .then_some(())
+            .ok_or(UNSUPPORTED)
+    }
+
+    async fn handle(&mut self) -> Handled {
+        self.admit().await?;
+        let request = self.request.clone();
+        let has = |name| request.query.contains_key(name);
+        match (&*request.method, &*request.name.bucket, &*request.name.key) {
+            ("GET", "", "") => self.show(buckets::list_buckets).await,
+            ("GET", _, "") if has("location") => self.show(buckets::location).await,
+            ("GET", _, "") if has("uploads") => self.show(uploads::list_uploads).await,
+            ("GET", _, "") => self.show(buckets::list_objects).await,
+            ("HEAD", _, "") => self.show(buckets::location).await,
+            ("PUT", _, "") => self.change(buckets::create).await,
+            ("DELETE", _, "") => self.change(buckets::delete).await,
+            ("POST", _, "") if has("delete") => self.change(buckets::delete_objects).await,
+            (_, _, "") => Err(UNSUPPORTED),
+            ("POST", ..) if has("uploads") => self.change(uploads::create).await,
+            ("POST", ..) if has("uploadId") => self.change(uploads::complete).await,
+            ("GET", ..) if has("uploadId") => self.show(uploads::list_parts).await,
+            ("DELETE", ..) if has("uploadId") => self.change(uploads::abort).await,
+            ("PUT", ..) if has("uploadId") => self.put(uploads::put_part).await,
+            _ if has("partNumber") => Err(UNSUPPORTED),
+            ("PUT", ..) if request.header(objects::COPY_SOURCE).is_some() => {
+                self.change(objects::copy).await
+            }
+            ("PUT", ..) => self.put(objects::put).await,
+            ("GET" | "HEAD", ..) => self.get().await,
+            ("DELETE", ..) => self.change(objects::delete).await,
+            _ => Err(UNSUPPORTED),
+        }
+    }
+}

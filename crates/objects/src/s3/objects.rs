@@ -1,0 +1,210 @@
+//! S3 requests on objects.
+
+use super::exchange::Exchange;
+use super::request::{Request, decode};
+use super::xml::Xml;
+use super::{Handled, S3Error};
+use crate::catalog::Edit;
+use crate::error::{Outcome, StoreError};
+use crate::node::Node;
+use crate::objects::{Draft, Object, ObjectName, Reader};
+use alloc::format;
+use alloc::rc::Rc;
+use alloc::vec::Vec;
+use core::ops::Range;
+use rayos_base::wall_time::WallTime;
+use rayos_http::HttpDate;
+use rayos_http::websocket::base64;
+
+pub const COPY_SOURCE: &str = "x-amz-copy-source";
+const PUT_BYTES_MAX: u64 = 5 << 30;
+
+type Publish = fn(&Node, &Request, &mut Edit<'_>, &Object) -> Outcome<()>;
+
+/// `prefix` is what stands before `if-match` in the names of the headers.
+fn check_conditions(request: &Request, prefix: &str, object: Option<&Object>) -> Outcome<()> {
+    let matches = |name| request.matches(&[prefix, name].concat(), object.map(|it| &*it.etag));
+    (matches("if-match") != Some(false) && matches("if-none-match") != Some(true))
+        .then_some(())
+        .ok_or(StoreError::Changed)
+}
+
+pub fn put(node: &Node, request: &Request, edit: &mut Edit<'_>, object: &Object) -> Outcome<()> {
+    check_conditions(request, "", edit.get(&request.name.field())?.as_ref())?;
+    request.name.put(node, edit, object)
+}
+
+pub fn delete(_: &Node, request: &Request, _: &str, edit: &mut Edit<'_>) -> Outcome<Xml> {
+    request.name.check_bucket(edit.catalog)?;
+    check_conditions(request, "", edit.get(&request.name.field())?.as_ref())?;
+    edit.remove(&request.name.field());
+    Ok(Xml::default())
+}
+
+fn source(request: &Request) -> Outcome<ObjectName> {
+    Ok(ObjectName::parse(
+        &request
+            .header(COPY_SOURCE)
+            .and_then(decode)
+            .ok_or(StoreError::NoObject)?,
+    ))
+}
+
+/// The copy shares the data of its source.
+pub fn copy(node: &Node, request: &Request, _: &str, edit: &mut Edit<'_>) -> Outcome<Xml> {
+    let mut object: Object = edit
+        .get(&source(request)?.field())?
+        .ok_or(StoreError::NoObject)?;
+    check_conditions(request, "x-amz-copy-source-", Some(&object))?;
+    object.modified_secs = node.state().wall_secs;
+    if request.header("x-amz-metadata-directive") == Some("REPLACE") {
+        object.headers = request.kept_headers();
+    }
+    let mut xml = Xml::new("CopyObjectResult");
+    xml.object(&object);
+    put(node, request, edit, &object).map(|()| xml)
+}
+
+/// A header that is not one range of bytes is ignored (RFC 9110, 14.2).
+fn range(header: Option<&str>, size: u64) -> Handled<Option<Range<u64>>> {
+    let parse = || match header?.strip_prefix("bytes=")?.split_once('-')? {
+        ("", count) => Some(size.saturating_sub(count.parse().ok()?)..size),
+        (first, "") => Some(first.parse().ok()?..size),
+        (first, last) => {
+            Some(first.parse().ok()?..size.min(last.parse::<u64>().ok()?.saturating_add(1)))
+        }
+    };
+    match parse() {
+        Some(range) if range.is_empty() => Err(S3Error(
+            416,
+            "InvalidRange",
+            "the range is outside of the object",
+        )),
+        range => Ok(range),
+    }
+}
+
+impl Exchange {
+    pub async fn get(&mut self) -> Handled {
+        let request = self.request.clone();
+        let object = self.node.find(request.name.clone()).await?;
+        let (size, etag, modified) = (
+            object.bytes(),
+            Some(&*object.etag),
+            HttpDate(WallTime::from_secs(object.modified_secs)),
+        );
+        let mut headers = format!(
+            "ETag: \"{}\"\r\nLast-Modified: {modified}\r\nAccept-Ranges: bytes\r\n{}",
+            object.etag, object.headers
+        );
+        if !headers.contains("\ncontent-type:") {
+            headers += "Content-Type: binary/octet-stream\r\n";
+        }
+        if request.matches("if-none-match", etag) == Some(true) {
+            return self.respond(304, &headers, 0, &[]).await;
+        }
+        check_conditions(&request, "", Some(&object))?;
+        let part = range(
+            request
+                .header("range")
+                .filter(|_| request.matches("if-range", etag) != Some(false)),
+            size,
+        )?;
+        if let Some(Range { start, end }) = part {
+            headers += &format!("Content-Range: bytes {start}-{}/{size}\r\n", end - 1);
+        }
+        let (status, bytes) = part.map_or((200, 0..size), |it| (206, it));
+        let length = bytes.end - bytes.start;
+        let mut reader = Reader::new(
+            &self.node,
+            &object,
+            if request.method == "HEAD" {
+                0..0
+            } else {
+                bytes
+            },
+        );
+        self.respond(
+            status,
+            &headers,
+            length,
+            &reader.next().await?.unwrap_or_default(),
+        )
+        .await?;
+        while let Some(data) = reader.next().await? {
+            self.send(data).await?;
+        }
+        Ok(())
+    }
+
+    /// Stores an object or a part.
+    pub async fn put(&mut self, publish: Publish) -> Handled {
+        let (request, name) = (self.request.clone(), self.request.name.clone());
+        self.node
+            .look_up(move |catalog| name.check_bucket(catalog))
+            .await?;
+        let is_copy = request.header(COPY_SOURCE).is_some();
+        let draft = if is_copy {
+            self.copy_part().await?
+        } else {
+            self.receive().await?
+        };
+        let object = draft
+            .publish(
+                request.kept_headers(),
+                Rc::new(move |node, edit, object| publish(node, &request, edit, object)),
+            )
+            .await?;
+        if is_copy {
+            let mut xml = Xml::new("CopyPartResult");
+            xml.object(&object);
+            return self.send_xml(200, xml).await;
+        }
+        self.respond(200, &format!("ETag: \"{}\"\r\n", object.etag), 0, &[])
+            .await
+    }
+
+    async fn receive(&mut self) -> Handled<Draft> {
+        if self.request.length > PUT_BYTES_MAX {
+            return Err(S3Error(
+                400,
+                "EntityTooLarge",
+                "use a multipart upload for more than 5 GiB",
+            ));
+        }
+        let mut draft = Draft::begin(&self.node, self.request.length).await?;
+        self.invite().await?;
+        while let Some(count) = draft.wanted() {
+            draft.write(self.read(count).await?).await?;
+        }
+        self.check_body()?;
+        match self.request.header("content-md5") {
+            Some(given) if given != base64(&draft.md5()) => Err(S3Error(
+                400,
+                "BadDigest",
+                "the body does not match Content-MD5",
+            )),
+            _ => Ok(draft),
+        }
+    }
+
+    async fn copy_part(&self) -> Handled<Draft> {
+        let object = self.node.find(source(&self.request)?).await?;
+        check_conditions(&self.request, "x-amz-copy-source-", Some(&object))?;
+        let bytes = range(
+            self.request.header("x-amz-copy-source-range"),
+            object.bytes(),
+        )?
+        .unwrap_or(0..object.bytes());
+        let mut draft = Draft::begin(&self.node, bytes.end - bytes.start).await?;
+        let (mut reader, mut data) = (Reader::new(&self.node, &object, bytes), Vec::new());
+        while let Some(count) = draft.wanted() {
+            while data.len() < count {
+                data.append(&mut reader.next().await?.ok_or(StoreError::Lost)?);
+            }
+            let rest = data.split_off(count);
+            draft.write(core::mem::replace(&mut data, rest)).await?;
+        }
+        Ok(draft)
+    }
+}

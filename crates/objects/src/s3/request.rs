@@ -1,0 +1,154 @@
+//! The head of an S3 request.
+
+use super::{Handled, MALFORMED, S3Error};
+use crate::objects::ObjectName;
+use alloc::collections::BTreeMap;
+use alloc::format;
+use alloc::string::String;
+use alloc::vec;
+use core::fmt::Write;
+use rayos_http::unescape;
+
+const HEADERS_MAX: usize = 96;
+const KEY_BYTES_MAX: usize = 1024;
+const KEPT_BYTES_MAX: usize = 3072;
+const KEPT_HEADERS: [&str; 6] = [
+    "cache-control",
+    "content-disposition",
+    "content-encoding",
+    "content-language",
+    "content-type",
+    "expires",
+];
+pub const UNSIGNED: &str = "UNSIGNED-PAYLOAD";
+
+#[derive(Default)]
+pub struct Request {
+    pub method: String,
+    /// As it was sent.
+    pub path: String,
+    pub name: ObjectName,
+    pub query: BTreeMap<String, String>,
+    /// By their names in lower case; repeated ones are joined by commas.
+    pub headers: BTreeMap<String, String>,
+    pub length: u64,
+    pub keeps_alive: bool,
+}
+
+pub fn decode(text: &str) -> Option<String> {
+    String::from_utf8(unescape(text)).ok()
+}
+
+/// Escapes all but the unreserved characters of RFC 3986.
+pub fn encode(text: &str) -> String {
+    let mut encoded = String::new();
+    for byte in text.bytes() {
+        match byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
+            true => encoded.push(byte.into()),
+            false => drop(write!(encoded, "%{byte:02X}")),
+        }
+    }
+    encoded
+}
+
+impl Request {
+    pub fn parse(head: &[u8]) -> Handled<Self> {
+        let request = Self::parse_head(head).ok_or(MALFORMED)?;
+        if request.header("transfer-encoding").is_some() {
+            return Err(S3Error(
+                411,
+                "MissingContentLength",
+                "a body needs a Content-Length",
+            ));
+        }
+        if request.name.key.len() > KEY_BYTES_MAX {
+            return Err(S3Error(
+                400,
+                "KeyTooLongError",
+                "a key has at most 1024 bytes",
+            ));
+        }
+        if request.kept_headers().len() > KEPT_BYTES_MAX {
+            return Err(S3Error(
+                400,
+                "MetadataTooLarge",
+                "an object has at most 3 KiB of headers",
+            ));
+        }
+        Ok(request)
+    }
+
+    fn parse_head(head: &[u8]) -> Option<Self> {
+        let mut lines = vec![httparse::EMPTY_HEADER; HEADERS_MAX];
+        let mut parsed = httparse::Request::new(&mut lines);
+        parsed
+            .parse(head)
+            .ok()
+            .filter(|it| *it == httparse::Status::Complete(head.len()))?;
+        let (path, query) = parsed.path?.split_once('?').unwrap_or((parsed.path?, ""));
+        let mut request = Self {
+            method: parsed.method?.into(),
+            path: path.into(),
+            name: ObjectName::parse(&decode(path)?),
+            ..Self::default()
+        };
+        for pair in query
+            .replace('+', " ")
+            .split('&')
+            .filter(|it| !it.is_empty())
+        {
+            let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
+            request.query.insert(decode(name)?, decode(value)?);
+        }
+        for line in parsed.headers.iter() {
+            let value = str::from_utf8(line.value).ok()?.trim_ascii();
+            let known = request.headers.entry(line.name.to_ascii_lowercase());
+            known
+                .and_modify(|it| it.extend([",", value]))
+                .or_insert_with(|| value.into());
+        }
+        let length = request.header("content-length").unwrap_or("0");
+        request.length = length.parse().ok().filter(|_| !length.starts_with('+'))?;
+        request.keeps_alive = parsed.version == Some(1)
+            && request
+                .header("connection")
+                .is_none_or(|it| !it.eq_ignore_ascii_case("close"));
+        Some(request)
+    }
+
+    pub fn header(&self, name: &str) -> Option<&str> {
+        self.headers.get(name).map(String::as_str)
+    }
+
+    /// Empty if it is missing.
+    pub fn parameter(&self, name: &str) -> &str {
+        self.query.get(name).map_or("", String::as_str)
+    }
+
+    /// How many entries a listing may have.
+    pub fn limit(&self, name: &str) -> usize {
+        self.parameter(name).parse().unwrap_or(usize::MAX).min(1000)
+    }
+
+    pub fn payload_hash(&self) -> &str {
+        self.header("x-amz-content-sha256").unwrap_or(UNSIGNED)
+    }
+
+    /// The lines that are stored with an object.
+    pub fn kept_headers(&self) -> String {
+        let kept = self.headers.iter().filter(|(name, _)| {
+            name.starts_with("x-amz-meta-") || KEPT_HEADERS.contains(&name.as_str())
+        });
+        kept.map(|(name, value)| format!("{name}: {value}\r\n"))
+            .collect()
+    }
+
+    /// Does a header such as `If-Match` name this ETag? `None` without the header.
+    pub fn matches(&self, header: &str, etag: Option<&str>) -> Option<bool> {
+        let mut named = self
+            .header(header)?
+            .split(',')
+            .map(|it| it.trim().trim_matches('"'));
+        Some(etag.is_some_and(|etag| named.any(|it| it == "*" || it == etag)))
+    }
+}

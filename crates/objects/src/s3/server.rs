@@ -1,0 +1,172 @@
+//! Moves bytes between TCP and the tasks that answer S3 requests.
+//!
+//! A client that has shown no valid signature keeps its place only while it makes progress, or nobody else wants it.
+//! One access key gets at most three quarters of the requests that may run.
+
+use super::exchange::Exchange;
+use crate::S3_REQUESTS_MAX;
+use crate::chunk::CHUNK_BYTES;
+use crate::node::Node;
+use alloc::rc::Rc;
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::cell::RefCell;
+use rayos_base::oneshot::Answer;
+use rayos_base::time::Instant;
+use rayos_socket::stream::{StreamId, StreamState, Streams};
+
+pub const PORT: u16 = 9000;
+/// The heap that a request may need.
+const REQUEST_BYTES: usize = 6 * CHUNK_BYTES;
+
+#[derive(Default)]
+pub struct Socket {
+    pub input: Vec<u8>,
+    /// So much of it is read from TCP.
+    pub wanted: usize,
+    pub output: Vec<u8>,
+    sent: usize,
+    /// When a byte last moved in either direction.
+    pub active_at: Instant,
+    /// No more input comes.
+    pub has_ended: bool,
+    pub is_gone: bool,
+    /// The task has seen all of this, and waits for the client.
+    pub is_stalled: bool,
+    /// The key of the first valid signature on this connection.
+    pub access_key: Option<String>,
+    /// The connection counts towards the quota of that key.
+    pub is_admitted: bool,
+}
+
+struct Connection {
+    stream: StreamId,
+    socket: Rc<RefCell<Socket>>,
+    /// Whether the connection can be used again.
+    end: Answer<bool>,
+}
+
+#[derive(Default)]
+pub struct Server {
+    connections: Vec<Connection>,
+}
+
+impl Socket {
+    /// Says whether the task has something new.
+    fn pump(&mut self, now: Instant, stream: StreamId, streams: &mut dyn Streams) -> bool {
+        let (before, sent) = (self.progress(), self.sent);
+        while self.input.len() < self.wanted
+            && let bytes @ [_, ..] = streams.readable(stream)
+        {
+            let room = self.wanted - self.input.len();
+            let count = bytes.len().min(room);
+            self.input.reserve_exact(room);
+            self.input.extend_from_slice(&bytes[..count]);
+            streams.consume(stream, count);
+        }
+        if !self.output.is_empty() {
+            self.sent += streams.write(stream, &self.output[self.sent..]);
+        }
+        if self.sent == self.output.len() {
+            (self.output, self.sent) = (Vec::new(), 0);
+        }
+        self.is_gone = streams.state(stream) == StreamState::Gone;
+        self.has_ended =
+            streams.state(stream) != StreamState::Open && streams.readable(stream).is_empty();
+        let has_news = before != self.progress();
+        if has_news || sent != self.sent {
+            self.active_at = now;
+        }
+        self.is_stalled &= !has_news;
+        has_news
+    }
+
+    fn progress(&self) -> (usize, usize, bool, bool) {
+        let (input, output) = (self.input.len(), self.output.len());
+        (input, output, self.has_ended, self.is_gone)
+    }
+
+    fn gives_way(&self) -> bool {
+        self.is_stalled && !self.is_admitted
+    }
+}
+
+impl Connection {
+    /// Its task ends at its next turn, as if the client had left.
+    fn evict(self, node: &Node, streams: &mut dyn Streams) {
+        streams.abort(self.stream);
+        streams.release(self.stream);
+        let (mut socket, mut state) = (self.socket.borrow_mut(), node.state());
+        (socket.has_ended, socket.is_gone) = (true, true);
+        state.counters.s3_evicted += 1;
+        state.has_news = true;
+    }
+}
+
+impl Server {
+    pub fn requests(&self) -> usize {
+        self.connections.len()
+    }
+
+    /// Admits the signed connections whose key has fewer than `quota`, oldest first.
+    fn admit(&self, node: &Node, quota: usize) {
+        let sockets = || self.connections.iter().map(|it| &it.socket);
+        let is_waiting = |it: &Socket| it.access_key.is_some() && !it.is_admitted;
+        for socket in sockets().filter(|it| is_waiting(&it.borrow())) {
+            let is_rival =
+                |it: &Socket| it.is_admitted && it.access_key == socket.borrow().access_key;
+            if sockets().filter(|it| is_rival(&it.borrow())).count() < quota {
+                socket.borrow_mut().is_admitted = true;
+                node.state().has_news = true;
+            }
+        }
+    }
+
+    pub fn step(
+        &mut self,
+        now: Instant,
+        node: &Node,
+        streams: &mut dyn Streams,
+        spare_bytes: usize,
+    ) {
+        self.connections.retain(|it| {
+            let end = it.end.take();
+            match end {
+                None => {
+                    node.state().has_news |= it.socket.borrow_mut().pump(now, it.stream, streams)
+                }
+                Some(Ok(true)) => streams.park(it.stream, PORT),
+                Some(_) => {
+                    streams.finish(it.stream);
+                    streams.release(it.stream);
+                }
+            }
+            end.is_none()
+        });
+        let places = S3_REQUESTS_MAX.min(spare_bytes / REQUEST_BYTES);
+        self.admit(node, (places * 3 / 4).max(1));
+        loop {
+            let is_full = self.connections.len() >= places;
+            let mut sockets = self.connections.iter().map(|it| it.socket.borrow());
+            let stalled = sockets.position(|it| is_full && it.gives_way());
+            if is_full && stalled.is_none() {
+                return;
+            }
+            let Some(stream) = streams.accept(PORT) else {
+                return;
+            };
+            if let Some(index) = stalled {
+                self.connections.remove(index).evict(node, streams);
+            }
+            streams.set_no_delay(stream);
+            let socket = Rc::<RefCell<Socket>>::default();
+            let own = socket.clone();
+            let end = node.spawn(async move |node| Exchange::serve(node, own).await);
+            self.connections.push(Connection {
+                stream,
+                socket,
+                end,
+            });
+        }
+    }
+}

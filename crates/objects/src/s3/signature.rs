@@ -1,0 +1,188 @@
+//! AWS Signature Version 4, in a header or in a presigned URL.
+
+use super::request::{Request, encode};
+use super::{Handled, S3Error};
+use alloc::collections::BTreeMap;
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+use hmac::{Hmac, KeyInit, Mac};
+use rayos_base::digest::{Hex, parse_hex, sha256};
+use rayos_base::wall_time::{Calendar, WallTime};
+use sha2::Sha256;
+
+const ALGORITHM: &str = "AWS4-HMAC-SHA256";
+const SKEW_SECS: u64 = 15 * 60;
+const EXPIRES_SECS_MAX: u64 = 7 * 24 * 3600;
+
+const MISSING: S3Error = S3Error(
+    403,
+    "AccessDenied",
+    "the request needs a signature of version 4",
+);
+const EXPIRED: S3Error = S3Error(
+    403,
+    "RequestTimeTooSkewed",
+    "the request has expired, or the clocks differ",
+);
+const WRONG: S3Error = S3Error(403, "SignatureDoesNotMatch", "the signature is wrong");
+
+pub struct Signed<'a> {
+    pub access_key: &'a str,
+    scope: &'a str,
+    time: &'a str,
+    lifetime_secs: u64,
+    headers: &'a str,
+    signature: &'a str,
+}
+
+impl<'a> Signed<'a> {
+    pub fn of(request: &'a Request, wall_secs: u64) -> Handled<Self> {
+        let signed = Self::parse(request).ok_or(MISSING)?;
+        let secs = seconds(signed.time).ok_or(MISSING)?;
+        let is_valid = secs <= wall_secs + SKEW_SECS && wall_secs <= secs + signed.lifetime_secs;
+        is_valid.then_some(signed).ok_or(EXPIRED)
+    }
+
+    fn parse(request: &'a Request) -> Option<Self> {
+        let header = request.header("authorization");
+        let part = |name: &str| match header {
+            Some(header) => header
+                .strip_prefix(ALGORITHM)?
+                .split(',')
+                .find_map(|it| it.trim().strip_prefix(name)?.strip_prefix('=')),
+            None => request
+                .query
+                .get(&format!("X-Amz-{name}"))
+                .map(String::as_str),
+        };
+        let (time, lifetime_secs) = match header {
+            Some(_) => (request.header("x-amz-date")?, SKEW_SECS),
+            None => (
+                part("Date")?,
+                EXPIRES_SECS_MAX.min(part("Expires")?.parse().ok()?),
+            ),
+        };
+        let (access_key, scope) = part("Credential")?.split_once('/')?;
+        let is_scope = scope.starts_with(time.get(..8)?)
+            && scope.ends_with("/s3/aws4_request")
+            && scope.split('/').count() == 4;
+        is_scope.then_some(Self {
+            access_key,
+            scope,
+            time,
+            lifetime_secs,
+            headers: part("SignedHeaders")?,
+            signature: part("Signature")?,
+        })
+    }
+
+    pub fn check(&self, request: &Request, secret: &str) -> Handled {
+        // Else the holder of a presigned PUT could add x-amz-copy-source.
+        let mut essential = request
+            .headers
+            .keys()
+            .filter(|it| *it == "host" || it.starts_with("x-amz-"));
+        let is_covered = essential.all(|name| self.headers.split(';').any(|it| it == name));
+        self.verify(request, secret)
+            .filter(|()| is_covered)
+            .ok_or(WRONG)
+    }
+
+    fn verify(&self, request: &Request, secret: &str) -> Option<()> {
+        // A name that is repeated would take much memory.
+        self.headers
+            .split(';')
+            .is_sorted_by(|a, b| a < b)
+            .then_some(())?;
+        let mut query = BTreeMap::new();
+        for (name, value) in request
+            .query
+            .iter()
+            .filter(|(name, _)| *name != "X-Amz-Signature")
+        {
+            query.insert(encode(name), format!("{}={}", encode(name), encode(value)));
+        }
+        let query: Vec<_> = query.values().map(String::as_str).collect();
+        let mut canonical = format!(
+            "{}\n{}\n{}\n",
+            request.method,
+            request.path,
+            query.join("&")
+        );
+        for name in self.headers.split(';') {
+            let words: Vec<_> = request.header(name)?.split_ascii_whitespace().collect();
+            canonical += &format!("{name}:{}\n", words.join(" "));
+        }
+        canonical += &format!("\n{}\n{}", self.headers, request.payload_hash());
+        let text = format!(
+            "{ALGORITHM}\n{}\n{}\n{}",
+            self.time,
+            self.scope,
+            Hex(&sha256(&[canonical.as_bytes()]))
+        );
+        let mut mac = Hmac::<Sha256>::new_from_slice(format!("AWS4{secret}").as_bytes()).ok()?;
+        for word in self.scope.split('/') {
+            mac = Hmac::new_from_slice(&mac.chain_update(word).finalize().into_bytes()).ok()?;
+        }
+        mac.chain_update(text)
+            .verify_slice(parse_hex(self.signature, &mut [0; 32])?)
+            .ok()
+    }
+}
+
+/// Of `20130524T000000Z`.
+fn seconds(time: &str) -> Option<u64> {
+    let two = |at: usize| time.get(at..at + 2)?.parse().ok();
+    let year = time.get(..4)?.parse().ok().filter(|it| *it < 2500)?;
+    let calendar = Calendar {
+        year,
+        month: two(4)?,
+        day: two(6)?,
+        hour: two(9)?,
+        minute: two(11)?,
+        second: two(13)?,
+    };
+    Some(WallTime::from_calendar(&calendar)?.as_secs())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// "GET Object" of Amazon's examples.
+    const EXAMPLE: &str = "GET /test.txt HTTP/1.1\r\nHost: examplebucket.s3.amazonaws.com\r\n\
+        Authorization: AWS4-HMAC-SHA256 Credential=AKIAIOSFODNN7EXAMPLE/20130524/us-east-1/s3/aws4_request,\
+        SignedHeaders=host;range;x-amz-content-sha256;x-amz-date,\
+        Signature=f0e8bdb87c964420e857bd35b5d6ed310bd44f0170aba48dd91039c6036bdb41\r\nRange: bytes=0-9\r\n\
+        x-amz-content-sha256: e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855\r\n\
+        x-amz-date: 20130524T000000Z\r\n\r\n";
+
+    fn check(head: &[u8], age_secs: u64) -> Handled {
+        let request = Request::parse(head)?;
+        let signed = Signed::of(&request, 1_369_353_600 + age_secs)?;
+        let is_known = signed.access_key == "AKIAIOSFODNN7EXAMPLE";
+        signed.check(
+            &request,
+            if is_known {
+                "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY"
+            } else {
+                ""
+            },
+        )
+    }
+
+    #[test]
+    fn the_published_example_is_accepted_only_unchanged_and_in_time() {
+        assert_eq!(check(EXAMPLE.as_bytes(), 0), Ok(()));
+        assert_eq!(check(EXAMPLE.as_bytes(), 901), Err(EXPIRED));
+        let added = EXAMPLE.replace("Range", "x-amz-copy-source: a/b\r\nRange");
+        assert_eq!(check(added.as_bytes(), 0), Err(WRONG));
+        for at in 0..EXAMPLE.len() {
+            for other in ["%", "\u{e9}", "99", "\0"] {
+                let changed = [&EXAMPLE[..at], other, &EXAMPLE[at + 1..]].concat();
+                assert!(check(changed.as_bytes(), 0).is_err(), "{changed}");
+            }
+        }
+    }
+}

@@ -1,0 +1,115 @@
+//! The XML of S3: elements with text, and no attributes that matter.
+
+use crate::objects::Object;
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+use core::fmt::{Display, Write};
+use rayos_base::wall_time::WallTime;
+
+const ENTITIES: [(&str, char); 5] = [
+    ("amp", '&'),
+    ("lt", '<'),
+    ("gt", '>'),
+    ("quot", '"'),
+    ("apos", '\''),
+];
+
+/// The default is no document at all.
+#[derive(Default)]
+pub struct Xml {
+    text: String,
+    open: Vec<&'static str>,
+}
+
+impl Xml {
+    pub fn new(root: &'static str) -> Self {
+        let space = if root == "Error" {
+            ""
+        } else {
+            r#" xmlns="http://s3.amazonaws.com/doc/2006-03-01/""#
+        };
+        Self {
+            text: format!("<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n<{root}{space}>"),
+            open: [root].into(),
+        }
+    }
+
+    pub fn open(&mut self, name: &'static str) -> &mut Self {
+        self.text.extend(["<", name, ">"]);
+        self.open.push(name);
+        self
+    }
+
+    pub fn close(&mut self) -> &mut Self {
+        self.text
+            .extend(["</", self.open.pop().unwrap_or_default(), ">"]);
+        self
+    }
+
+    pub fn add(&mut self, name: &'static str, value: &dyn Display) -> &mut Self {
+        self.open(name);
+        for sign in value.to_string().chars() {
+            match matches!(sign, '&' | '<' | '>' | '\0'..' ') {
+                true => drop(write!(self.text, "&#{};", u32::from(sign))),
+                false => self.text.push(sign),
+            }
+        }
+        self.close()
+    }
+
+    pub fn time(&mut self, name: &'static str, secs: u64) -> &mut Self {
+        self.add(
+            name,
+            &format_args!(
+                "{}.000Z",
+                WallTime::from_secs(secs).text().trim_end_matches('Z')
+            ),
+        )
+    }
+
+    pub fn object(&mut self, object: &Object) -> &mut Self {
+        self.time("LastModified", object.modified_secs)
+            .add("ETag", &format_args!("\"{}\"", object.etag))
+            .add("Size", &object.bytes())
+    }
+
+    /// A listing ends early rather than take much memory.
+    pub fn is_long(&self) -> bool {
+        self.text.len() > 192 * 1024
+    }
+
+    pub fn finish(mut self) -> String {
+        while !self.open.is_empty() {
+            self.close();
+        }
+        self.text
+    }
+}
+
+/// The contents of all elements of that name.
+pub fn elements<'a>(text: &'a str, name: &str) -> Vec<&'a str> {
+    let (start, end) = (format!("<{name}>"), format!("</{name}>"));
+    text.split(&*start)
+        .skip(1)
+        .filter_map(|it| Some(it.split_once(&*end)?.0))
+        .collect()
+}
+
+/// The text of the first element of that name.
+pub fn text_of(text: &str, name: &str) -> Option<String> {
+    let mut pieces = elements(text, name).first()?.split('&');
+    let mut plain = String::from(pieces.next()?);
+    for piece in pieces {
+        let (entity, rest) = piece.split_once(';')?;
+        plain.push(
+            match (entity.strip_prefix("#x"), entity.strip_prefix('#')) {
+                (Some(digits), _) => char::from_u32(u32::from_str_radix(digits, 16).ok()?)?,
+                (_, Some(digits)) => char::from_u32(digits.parse().ok()?)?,
+                _ => ENTITIES.iter().find(|(name, _)| *name == entity)?.1,
+            },
+        );
+        plain += rest;
+    }
+    Some(plain)
+}

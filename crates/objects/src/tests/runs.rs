@@ -1,0 +1,331 @@
+//! Random lives: users under faults, then a calm in which all must heal.
+
+use super::history::History;
+use super::world::{Bug, World};
+use crate::catalog::{decode, under};
+use crate::chunk::{BLOCK_BYTES, Blocks, CHUNK_BYTES, STORED_BLOCKS, shard_of};
+use crate::error::{Outcome, StoreError};
+use crate::map::{Consistency, Map, ShardSet};
+use crate::node::Node;
+use crate::objects::{Object, ObjectName};
+use rayos_base::prng::Prng;
+use rayos_base::time::Duration;
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+use std::rc::Rc;
+
+const VOLUMES: [&str; 2] = ["strong", "weak"];
+/// Users read and write two blocks from here on: overlapping, and over the edge of a shard.
+const PLACES: [u64; 3] = [0, 1, 255];
+const OBJECTS: u64 = 4;
+
+#[derive(Clone)]
+struct User {
+    node: Node,
+    history: Rc<RefCell<History>>,
+}
+
+/// `u64::MAX` unless all of the bytes repeat one value.
+fn value_of(bytes: &[u8]) -> u64 {
+    let is_whole = bytes[8..] == bytes[..bytes.len() - 8];
+    if is_whole {
+        u64::from_le_bytes(bytes.as_chunks().0[0])
+    } else {
+        u64::MAX
+    }
+}
+
+impl User {
+    fn now(&self) -> u64 {
+        self.history.borrow_mut().now()
+    }
+
+    async fn write(&self, name: &str, first: u64) -> Outcome<()> {
+        let volume = self
+            .node
+            .map()
+            .volumes
+            .get(name)
+            .copied()
+            .filter(|it| it.writer == self.node.number)
+            .ok_or(StoreError::NotAttached)?;
+        let (value, registers) = (
+            self.now(),
+            [first, first + 1].map(|it| volume.id * 1000 + it),
+        );
+        registers
+            .iter()
+            .for_each(|it| self.history.borrow_mut().begin_write(*it, value));
+        self.node
+            .write_volume(
+                volume.id,
+                first..first + 2,
+                &value.to_le_bytes().repeat(BLOCK_BYTES / 4),
+            )
+            .await?;
+        // Everybody must see a causal write before the writer's next operation ends, and an eventual one after a flush.
+        match volume.consistency {
+            Consistency::Strong => {}
+            Consistency::Causal => drop(self.node.read_volume(volume.id, 300..301).await?),
+            Consistency::Eventual => self.node.flush_volume(volume.id).await?,
+        }
+        let end = self.now();
+        self.node.flush_volume(volume.id).await?;
+        registers
+            .iter()
+            .for_each(|it| self.history.borrow_mut().record(*it, value, value, end));
+        Ok(())
+    }
+
+    async fn read(&self, name: &str, first: u64, is_calm: bool) -> Outcome<()> {
+        let (volume, start) = (
+            *self
+                .node
+                .map()
+                .volumes
+                .get(name)
+                .ok_or(StoreError::NoVolume)?,
+            self.now(),
+        );
+        let data = self.node.read_volume(volume.id, first..first + 2).await?;
+        let may_be_old = volume.consistency == Consistency::Eventual && !is_calm;
+        let (start, end) = if may_be_old {
+            (0, u64::MAX)
+        } else {
+            (start, self.now())
+        };
+        for (block, bytes) in (first..).zip(data.chunks(BLOCK_BYTES)) {
+            self.history
+                .borrow_mut()
+                .record(volume.id * 1000 + block, value_of(bytes), start, end);
+        }
+        Ok(())
+    }
+
+    async fn put(&self, key: u64) -> Outcome<()> {
+        let value = self.now();
+        self.history.borrow_mut().begin_write(key, value);
+        let data = value
+            .to_le_bytes()
+            .repeat(if value.is_multiple_of(16) { 9000 } else { 2 });
+        self.node
+            .put(ObjectName::parse(&format!("bucket/{key}")), &data)
+            .await?;
+        let end = self.now();
+        self.history.borrow_mut().record(key, value, value, end);
+        Ok(())
+    }
+
+    async fn get(&self, key: u64) -> Outcome<()> {
+        let start = self.now();
+        self.node.refresh().await?;
+        let value = match self
+            .node
+            .find(ObjectName::parse(&format!("bucket/{key}")))
+            .await
+        {
+            Err(StoreError::NoBucket | StoreError::NoObject) => 0,
+            found => value_of(&self.node.get(&found?, u64::MAX).await?),
+        };
+        let end = self.now();
+        self.history.borrow_mut().record(key, value, start, end);
+        Ok(())
+    }
+}
+
+struct Run {
+    world: World,
+    history: Rc<RefCell<History>>,
+    /// Users stop when this is dropped.
+    storm: Rc<()>,
+    has_flipped: bool,
+}
+
+impl Run {
+    fn user(&self, host: usize) -> User {
+        User {
+            node: self.world.node(host),
+            history: self.history.clone(),
+        }
+    }
+
+    fn start_users(&mut self, host: usize) {
+        for role in 0..4 {
+            let (user, storm, mut prng) = (
+                self.user(host),
+                Rc::downgrade(&self.storm),
+                Prng::new(self.world.prng.next_u64()),
+            );
+            self.world.node(host).spawn(async move |node| {
+                while storm.strong_count() > 0 {
+                    let (place, key) = (PLACES[prng.below(3) as usize], prng.below(OBJECTS));
+                    // Under faults anything may fail.
+                    let _ = match role {
+                        0 | 1 => user.write(VOLUMES[role], place).await,
+                        2 => user.read(VOLUMES[key as usize % 2], place, false).await,
+                        _ if prng.one_in(2) => user.put(key).await,
+                        _ => user.get(key).await,
+                    };
+                    node.pause(Duration::from_millis(
+                        prng.below([500, 500, 300, 1000][role]),
+                    ))
+                    .await;
+                }
+            });
+        }
+    }
+
+    fn heal(&mut self) {
+        self.world.cuts.clear();
+        self.world.slow.clear();
+        for host in 0..self.world.hosts.len() {
+            self.world.hosts[host].is_cut_from_store = false;
+            if self.world.hosts[host].engine.is_none() {
+                self.world.boot(host);
+                self.start_users(host);
+            }
+        }
+    }
+
+    /// Only host 1 loses data: two replicas may be all that a write has.
+    fn disturb(&mut self) {
+        let (count, world) = (self.world.hosts.len(), &mut self.world);
+        let [host, other] = [0; 2].map(|_| world.prng.below(count as u64) as usize);
+        match world.prng.below(21) {
+            0..3 => self.heal(),
+            3 => world.crash(host),
+            4 if world.prng.one_in(3) => {
+                (0..count).for_each(|it| world.crash(it));
+                self.heal();
+            }
+            4 | 5 => world.cuts.extend([(host, other)]),
+            6 => world
+                .cuts
+                .extend((0..count).flat_map(|it| [(host, it), (it, host)])),
+            7 => world.slow.extend((0..count).map(|it| (host, it))),
+            8 => world.slow.extend([(host, other)]),
+            9 | 10 => world.hosts[host].is_cut_from_store = true,
+            11 if world.prng.one_in(2) => {
+                world.wipe(1);
+                self.heal();
+            }
+            11 | 20 => {
+                let rarity = 1 + world.prng.below(8);
+                self.has_flipped = true;
+                for (block, bytes) in &mut world.hosts[1].blocks {
+                    match (world.prng.below(rarity), bytes) {
+                        (0, bytes) => *bytes = None,
+                        // Damage that the volume does not notice, as in memory.
+                        (1, Some(bytes)) if block % STORED_BLOCKS > 0 && bytes[0] > 0 => {
+                            bytes[9] ^= 1
+                        }
+                        _ => {}
+                    }
+                }
+            }
+            _ if world.hosts[host].engine.is_none() => {
+                world.boot(host);
+                self.start_users(host);
+            }
+            12 | 13 => drop(
+                world
+                    .node(host)
+                    .spawn(async |node| node.plan(Duration::ZERO).await),
+            ),
+            choice @ 14..18 => drop(
+                world
+                    .node(host)
+                    .spawn(async move |node| node.drain(other as u8, choice < 16).await),
+            ),
+            choice => drop(world.node(host).spawn(async move |node| {
+                node.attach_volume(VOLUMES[choice as usize % 2].into())
+                    .await
+            })),
+        }
+    }
+
+    /// Blocks of an earlier owner of the chunk may differ.
+    fn compare_replicas(&self) -> Result<(), String> {
+        let map = self.world.node(0).map();
+        let objects = under(&self.world.catalog, "o/")
+            .flat_map(|(_, it)| decode::<Object>(it).unwrap().0.extents);
+        for extent in objects.chain(map.volumes.values().map(|it| it.extent)) {
+            for chunk in extent.chunks() {
+                let stamps = map.shards[shard_of(chunk)].members.iter().map(|it| {
+                    let header = self.world.hosts[usize::from(it.node)]
+                        .blocks
+                        .get(&(chunk * STORED_BLOCKS));
+                    let stamps = header
+                        .and_then(|it| Blocks::parse(it.clone()?))
+                        .unwrap_or_default()
+                        .stamps;
+                    stamps
+                        .into_iter()
+                        .filter(|it| it.epoch >= extent.epoch)
+                        .collect()
+                });
+                if stamps.collect::<BTreeSet<Vec<_>>>().len() > 1 {
+                    return Err(format!("the replicas of chunk {chunk} differ"));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn check_calm(&mut self) -> Result<(), String> {
+        self.world.run_for(8000);
+        if self.has_flipped {
+            self.world.node(1).state().own.unscrubbed = ShardSet::ALL;
+        }
+        if !self.world.run_until(120, World::is_healthy) {
+            return Err(format!("it stays {}", self.world.node(0).health()));
+        }
+        self.compare_replicas()?;
+        for host in 0..self.world.hosts.len() {
+            let user = self.user(host);
+            let read_all = async move |_| -> Outcome<()> {
+                for index in 0..6 {
+                    user.read(VOLUMES[index % 2], PLACES[index / 2], true)
+                        .await?;
+                    user.get(index as u64 % OBJECTS).await?;
+                }
+                Ok(())
+            };
+            self.world.on(host, read_all).map_err(|it| it.to_string())?;
+        }
+        self.history.borrow().check()
+    }
+}
+
+/// Returns the number of operations that were checked.
+pub fn run(seed: u64, bug: Option<Bug>) -> Result<u64, String> {
+    // So small that addresses are used again.
+    let mut world = World::new(seed, 3 + seed as usize % 3, &Map::new(1, 3, 80));
+    let weak = [Consistency::Causal, Consistency::Eventual][seed as usize % 2];
+    world.on(0, async move |node| {
+        for name in VOLUMES {
+            node.create_volume(name.into(), 20 * CHUNK_BYTES as u64)
+                .await
+                .unwrap();
+        }
+        node.set_consistency(VOLUMES[1].into(), weak).await.unwrap();
+    });
+    (world.bug, world.is_lossy) = (bug, true);
+    let mut run = Run {
+        world,
+        history: Rc::default(),
+        storm: Rc::default(),
+        has_flipped: false,
+    };
+    (0..run.world.hosts.len()).for_each(|host| run.start_users(host));
+    for _ in 0..40 {
+        let millis = run.world.prng.below(1200);
+        run.world.run_for(millis);
+        run.disturb();
+    }
+    run.heal();
+    (run.storm, run.world.is_lossy) = (Rc::default(), false);
+    run.history.borrow().check()?;
+    run.check_calm()?;
+    Ok(run.history.borrow().operations)
+}

@@ -1,0 +1,194 @@
+//! Agreement among members of which some may lie (PBFT).
+//!
+//! `Bft` is one member, and `Party` its way to the others. Like `Raft` they do no I/O and have no clock: in each tick
+//! they are given messages and entries, then `step`; then `persist` gives records for the log on the disk, `next_check`
+//! signatures to check, `next_message` messages for other nodes, and `next_decided` what was agreed on.
+//!
+//! Of `n` members, `(n - 1) / 3` may do anything at all, together. Nothing is promised before it is on the disk: a
+//! message waits in the `Outbox` until all records that were written before it are durable, and even a member's own vote
+//! counts only then.
+//!
+//! Invariants: no two honest members execute different batches with the same number; whatever one member sends costs
+//! the others bounded memory, and bounded work for each signature that is wrong.
+#![cfg_attr(target_os = "none", no_std)]
+#![forbid(unsafe_code)]
+
+extern crate alloc;
+#[macro_use]
+extern crate rayos_base;
+
+mod agreeing;
+mod batch;
+mod catching_up;
+mod certificate;
+mod change;
+mod changing;
+mod checking;
+mod credit;
+mod envelope;
+mod eras;
+mod ledger;
+mod liar;
+mod lineage;
+mod machine;
+mod members;
+mod message;
+mod opening;
+mod outbox;
+mod party;
+mod reading;
+mod record;
+mod recovery;
+mod requests;
+mod slot;
+mod state;
+mod statement;
+mod view;
+
+pub use batch::{Batch, Request};
+pub use certificate::{Certificate, Forged};
+pub use change::Change;
+pub use checking::Checked;
+pub use envelope::Envelope;
+pub use ledger::Decided;
+pub use liar::{Lie, Lies};
+pub use lineage::{Era, Lineage};
+pub use machine::{Bft, Start};
+pub use members::{Member, Members, NAME_BYTES, PublicKey};
+pub use message::Message;
+pub use opening::{NewView, Prepared, ViewChange};
+pub use party::Party;
+pub use record::Record;
+pub use recovery::Recovery;
+pub use state::{Checkpoint, State};
+pub use statement::{
+    Keyring, Kind, Proof, Signature, Signatures, Signed, Signer, Statement, Tag, Verifier,
+};
+pub use view::{Counters, EntryView, MemberView, SlotView, Trouble, ViewOf};
+
+use core::fmt;
+use rayos_base::time::Duration;
+
+limits! {
+    /// Members of a ledger; 10 of them may lie.
+    BFT_MEMBERS_MAX = 32;
+    /// Bytes of an entry's text: a page, or what names a file.
+    BFT_TEXT_BYTES_MAX = 2048;
+    /// Entries of one member that are not in the ledger yet.
+    BFT_REQUESTS_MAX = 16;
+    /// Bytes of the entries that are agreed on together; those under way and as many before them fit into the smallest log.
+    BFT_BATCH_BYTES = 4 * 1024;
+    /// Batches that can be under way; a change of the view carries a proof for each.
+    BFT_WINDOW = 8;
+    /// Agreed batches in memory and on the disk, for members that were away.
+    BFT_LEDGER_BATCHES_MAX = 4096;
+    /// Contents of one number that a member has voted for, one in each view.
+    BFT_CONTENTS_MAX = 12;
+    /// Messages and batches that a member under test remembers to lie about.
+    BFT_LIAR_MEMORY = 64;
+    /// Messages of one member whose signatures wait to be checked.
+    BFT_UNCHECKED_MAX = 48;
+    /// Reads that wait for a quorum; each is repeated to all members.
+    BFT_READS_MAX = 8;
+    /// Bytes of proof for all changes of the members; each certificate has them and must fit into an answer.
+    BFT_LINEAGE_BYTES = 16 * 1024;
+    /// Answers to other members that wait to be sent.
+    BFT_REPLIES_MAX = 8 * BFT_MEMBERS_MAX;
+}
+
+/// Counts who leads: member `view % n`.
+pub type View = u64;
+/// The number of a batch, from 1 on.
+pub type Sequence = u64;
+/// How often the members have changed.
+pub type EraNumber = u8;
+
+/// How many members there are, how many of them may lie, and how many must agree.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Sizes {
+    pub members: usize,
+    pub faulty: usize,
+    /// Any two have an honest member in common, and the honest ones are enough for one.
+    pub quorum: usize,
+}
+
+impl Sizes {
+    pub const fn of(members: usize) -> Self {
+        let faulty = members.saturating_sub(1) / 3;
+        Self {
+            members,
+            faulty,
+            quorum: (members + faulty + 1).div_ceil(2),
+        }
+    }
+
+    pub const fn leader(&self, view: View) -> Signer {
+        Signer((view % self.members as u64) as u8)
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct Settings {
+    /// So long an entry may take before another member is to lead; twice as long after each failure.
+    pub patience: Duration,
+    /// So long it may take before all members are told of it, in case the leader hides it.
+    pub telling: Duration,
+    /// How often a member asks for what it misses.
+    pub asking: Duration,
+    /// Memory of the agreed batches.
+    pub ledger_bytes_max: usize,
+    /// The quorum of so many members.
+    pub sizes: fn(usize) -> Sizes,
+}
+
+impl Default for Settings {
+    fn default() -> Self {
+        Self {
+            patience: Duration::from_millis(1000),
+            telling: Duration::from_millis(250),
+            asking: Duration::from_millis(100),
+            ledger_bytes_max: 1 << 20,
+            sizes: Sizes::of,
+        }
+    }
+}
+
+/// Why an entry, a read or a change of the members is not accepted.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Refusal {
+    Full,
+    TooLong,
+    Stopped,
+    Outsider,
+    /// The text would count as consent to a change.
+    Reserved,
+    TooManyReads,
+    KeyInUse,
+    NoSuchMember(u8),
+    LastMember,
+    TooManyMembers,
+    TooManyChanges,
+}
+
+impl fmt::Display for Refusal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Full => write!(
+                f,
+                "{BFT_REQUESTS_MAX} entries of this node wait for the others; see bft consensus"
+            ),
+            Self::TooLong => write!(f, "an entry has at most {BFT_TEXT_BYTES_MAX} bytes"),
+            Self::Stopped => f.write_str("this node has stopped taking part; see bft status"),
+            Self::Outsider => f.write_str("this node is not a member; see bft status"),
+            Self::Reserved => f.write_str("this text is reserved for bft admit and bft remove"),
+            Self::TooManyReads => write!(f, "{BFT_READS_MAX} reads are already waiting; try again"),
+            Self::KeyInUse => f.write_str("a member already has that key; see bft members"),
+            Self::NoSuchMember(node) => write!(f, "node {node} is not a member; see bft members"),
+            Self::LastMember => f.write_str("the last member cannot be removed"),
+            Self::TooManyMembers => write!(f, "a ledger has at most {BFT_MEMBERS_MAX} members"),
+            Self::TooManyChanges => {
+                f.write_str("certificates have no room for another change of the members")
+            }
+        }
+    }
+}

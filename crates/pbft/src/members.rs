@@ -1,0 +1,85 @@
+//! Who belongs to a ledger, and their keys.
+
+use crate::{BFT_MEMBERS_MAX, Signer, Sizes};
+use alloc::vec::Vec;
+use rayos_base::codec::{Reader, Unreadable, Writer};
+use rayos_base::digest::{Digest, Hasher, Hex};
+
+/// So long that nobody finds other members with the same name.
+pub const NAME_BYTES: usize = 16;
+
+pub type PublicKey = [u8; 32];
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Member {
+    pub node: u8,
+    pub key: PublicKey,
+}
+
+/// In the order of their numbers.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Members {
+    list: Vec<Member>,
+    digest: Digest,
+}
+
+impl Members {
+    pub fn new(mut list: Vec<Member>) -> Result<Self, Unreadable> {
+        list.sort_unstable_by_key(|member| member.node);
+        let is_unique = list.is_sorted_by(|a, b| a.node < b.node);
+        if !is_unique || !(1..=BFT_MEMBERS_MAX).contains(&list.len()) {
+            return Err(Unreadable::Malformed);
+        }
+        let mut hasher = Hasher::default();
+        for member in &list {
+            hasher.update(&[member.node]);
+            hasher.update(&member.key);
+        }
+        let digest = hasher.finish();
+        Ok(Self { list, digest })
+    }
+
+    pub const fn digest(&self) -> &Digest {
+        &self.digest
+    }
+
+    /// What a ledger is called that they found.
+    pub fn name(&self) -> Hex<'_> {
+        Hex(&self.digest[..NAME_BYTES])
+    }
+
+    pub fn list(&self) -> &[Member] {
+        &self.list
+    }
+
+    pub fn sizes(&self) -> Sizes {
+        Sizes::of(self.list.len())
+    }
+
+    pub fn signer(&self, node: u8) -> Option<Signer> {
+        let place = self.list.iter().position(|member| member.node == node)?;
+        Some(Signer(place as u8))
+    }
+
+    pub fn node(&self, signer: Signer) -> Option<u8> {
+        Some(self.list.get(signer.index())?.node)
+    }
+
+    pub fn emit(&self, out: &mut Writer<'_>) {
+        out.u8(self.list.len() as u8);
+        for member in &self.list {
+            out.u8(member.node).bytes(&member.key);
+        }
+    }
+
+    pub fn parse(reader: &mut Reader<'_>) -> Result<Self, Unreadable> {
+        let count = reader.u8()?;
+        let one = |_| {
+            Ok(Member {
+                node: reader.u8()?,
+                key: reader.array()?,
+            })
+        };
+        Self::new((0..count).map(one).collect::<Result<_, _>>()?)
+    }
+}

@@ -1,0 +1,258 @@
+//! What members say for another leader, and what its view begins with.
+
+use crate::batch::Batch;
+use crate::state::Checkpoint;
+use crate::statement::{Kind, Proof, Signature, Signatures, Signer, Statement, Verifier};
+use crate::{BFT_MEMBERS_MAX, BFT_WINDOW, Sequence, Sizes, View};
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+use rayos_base::codec::{Reader, Unreadable, Writer};
+use rayos_base::digest::{Digest, Hasher, sha256};
+
+/// A quorum was ready to give that number to that batch.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Prepared {
+    pub view: View,
+    pub sequence: Sequence,
+    pub digest: Digest,
+    pub proof: Proof,
+}
+
+impl Prepared {
+    pub const fn statement(&self) -> Statement {
+        Statement {
+            kind: Kind::Prepare,
+            view: self.view,
+            sequence: self.sequence,
+            digest: self.digest,
+        }
+    }
+
+    pub fn emit(&self, out: &mut Writer<'_>) {
+        out.u64(self.view).u64(self.sequence).bytes(&self.digest);
+        self.proof.emit(out);
+    }
+
+    pub fn parse(reader: &mut Reader<'_>) -> Result<Self, Unreadable> {
+        Ok(Self {
+            view: reader.number()?,
+            sequence: reader.number()?,
+            digest: reader.array()?,
+            proof: Proof::parse(reader)?,
+        })
+    }
+}
+
+/// A member wants that view, and shows what may have been decided before.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ViewChange {
+    pub signer: Signer,
+    pub view: View,
+    pub checkpoint: Arc<Checkpoint>,
+    pub prepared: Vec<Prepared>,
+    pub signature: Signature,
+    digest: Digest,
+}
+
+impl ViewChange {
+    pub fn new(
+        signer: Signer,
+        view: View,
+        checkpoint: Arc<Checkpoint>,
+        prepared: Vec<Prepared>,
+        keys: &dyn Signatures,
+    ) -> Self {
+        let mut change = Self {
+            signer,
+            view,
+            checkpoint,
+            prepared,
+            signature: [0; 64],
+            digest: Digest::default(),
+        };
+        change.digest = change.digest_anew();
+        change.signature = keys.sign(&change.statement());
+        change
+    }
+
+    pub const fn digest(&self) -> Digest {
+        self.digest
+    }
+
+    fn digest_anew(&self) -> Digest {
+        let mut bytes = Vec::new();
+        self.emit_contents(&mut Writer::new(&mut bytes, 1));
+        sha256(&[&bytes])
+    }
+
+    const fn statement(&self) -> Statement {
+        Statement {
+            kind: Kind::ViewChange,
+            view: self.view,
+            sequence: 0,
+            digest: self.digest,
+        }
+    }
+
+    /// Is all of it proved, in the era that began with `first`?
+    pub fn is_valid(&self, keys: &dyn Verifier, sizes: &Sizes, first: &Checkpoint) -> bool {
+        let base = self.checkpoint.state.sequence;
+        let window = base + 1..=base + BFT_WINDOW as u64;
+        let is_proved = |it: &Prepared| {
+            it.view < self.view
+                && window.contains(&it.sequence)
+                && it.proof.is_valid(&it.statement(), keys, sizes.quorum)
+        };
+        keys.is_valid(self.signer, &self.statement(), &self.signature)
+            && self.prepared.is_sorted_by(|a, b| a.sequence < b.sequence)
+            && (*self.checkpoint == *first || self.checkpoint.is_valid(keys, sizes))
+            && self.prepared.iter().all(is_proved)
+    }
+
+    fn emit_contents(&self, out: &mut Writer<'_>) {
+        out.u8(self.signer.0).u64(self.view);
+        self.checkpoint.emit(out);
+        out.u8(self.prepared.len() as u8);
+        self.prepared.iter().for_each(|prepared| prepared.emit(out));
+    }
+
+    pub fn emit(&self, out: &mut Writer<'_>) {
+        self.emit_contents(out);
+        out.bytes(&self.signature);
+    }
+
+    pub fn parse(reader: &mut Reader<'_>) -> Result<Self, Unreadable> {
+        let mut change = Self {
+            signer: Signer(reader.u8()?),
+            view: reader.number()?,
+            checkpoint: Arc::new(Checkpoint::parse(reader)?),
+            prepared: match usize::from(reader.u8()?) {
+                count if count <= BFT_WINDOW => (0..count)
+                    .map(|_| Prepared::parse(reader))
+                    .collect::<Result<_, _>>()?,
+                _ => return Err(Unreadable::Malformed),
+            },
+            signature: reader.array()?,
+            digest: Digest::default(),
+        };
+        change.digest = change.digest_anew();
+        Ok(change)
+    }
+}
+
+/// The new leader names a quorum of view changes. What follows from them, everybody works out alone.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct NewView {
+    pub signer: Signer,
+    pub view: View,
+    pub changes: Vec<(Signer, Digest)>,
+    pub signature: Signature,
+}
+
+impl NewView {
+    pub fn new(
+        signer: Signer,
+        view: View,
+        changes: &[Arc<ViewChange>],
+        keys: &dyn Signatures,
+    ) -> Self {
+        let changes = changes.iter().map(|it| (it.signer, it.digest()));
+        let mut new = Self {
+            signer,
+            view,
+            changes: changes.collect(),
+            signature: [0; 64],
+        };
+        new.signature = keys.sign(&new.statement());
+        new
+    }
+
+    fn statement(&self) -> Statement {
+        let mut hasher = Hasher::default();
+        for (signer, digest) in &self.changes {
+            hasher.update(&[signer.0]);
+            hasher.update(digest);
+        }
+        Statement {
+            kind: Kind::NewView,
+            view: self.view,
+            sequence: 0,
+            digest: hasher.finish(),
+        }
+    }
+
+    pub fn is_valid(&self, keys: &dyn Verifier, sizes: &Sizes) -> bool {
+        self.signer == sizes.leader(self.view)
+            && self.changes.len() == sizes.quorum
+            && self.changes.is_sorted_by(|(a, _), (b, _)| a < b)
+            && keys.is_valid(self.signer, &self.statement(), &self.signature)
+    }
+
+    pub fn emit(&self, out: &mut Writer<'_>) {
+        out.u8(self.signer.0).u64(self.view);
+        out.u8(self.changes.len() as u8);
+        for (signer, digest) in &self.changes {
+            out.u8(signer.0).bytes(digest);
+        }
+        out.bytes(&self.signature);
+    }
+
+    pub fn parse(reader: &mut Reader<'_>) -> Result<Self, Unreadable> {
+        let (signer, view) = (Signer(reader.u8()?), reader.number()?);
+        let count = usize::from(reader.u8()?);
+        if count > BFT_MEMBERS_MAX {
+            return Err(Unreadable::Malformed);
+        }
+        let one = |_| Ok((Signer(reader.u8()?), reader.array()?));
+        Ok(Self {
+            signer,
+            view,
+            changes: (0..count).map(one).collect::<Result<_, _>>()?,
+            signature: reader.array()?,
+        })
+    }
+}
+
+/// The numbers that a new view begins with.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Opening {
+    /// The new leader proposes what comes behind it.
+    pub through: Sequence,
+    pub chosen: Vec<(Sequence, Digest)>,
+}
+
+impl Opening {
+    /// What may have been decided keeps its number, and gaps are filled with nothing.
+    pub fn of(changes: &[Arc<ViewChange>]) -> Self {
+        let base = changes.iter().map(|it| it.checkpoint.state.sequence);
+        let base = base.max().unwrap_or_default();
+        let prepared = || changes.iter().flat_map(|it| &it.prepared);
+        let through = prepared().map(|it| it.sequence).fold(base, u64::max);
+        let choose = |sequence| {
+            let candidates = prepared().filter(|it| it.sequence == sequence);
+            let latest = candidates.max_by_key(|it| (it.view, it.digest));
+            let digest = latest.map_or_else(|| Batch::new(Vec::new()).digest(), |it| it.digest);
+            (sequence, digest)
+        };
+        Self {
+            through,
+            chosen: (base + 1..=through).map(choose).collect(),
+        }
+    }
+
+    pub fn emit(&self, out: &mut Writer<'_>) {
+        out.u64(self.through).u8(self.chosen.len() as u8);
+        for (sequence, digest) in &self.chosen {
+            out.u64(*sequence).bytes(digest);
+        }
+    }
+
+    pub fn parse(reader: &mut Reader<'_>) -> Result<Self, Unreadable> {
+        let (through, count) = (reader.number()?, reader.u8()?);
+        let one = |_| Ok((reader.number()?, reader.array()?));
+        Ok(Self {
+            through,
+            chosen: (0..count).map(one).collect::<Result<_, _>>()?,
+        })
+    }
+}

@@ -1,0 +1,130 @@
+//! Records for the disk, and messages that wait for them.
+//!
+//! Invariant: a message leaves, and a member's own vote counts, only when every record that was queued before it is
+//! durable. So a member never says anything that a power cut could make it forget.
+
+use crate::message::Message;
+use crate::record::Record;
+use crate::statement::Signer;
+use crate::{BFT_MEMBERS_MAX, BFT_REPLIES_MAX};
+use alloc::collections::VecDeque;
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+use rayos_wal::{Durable, Lsn};
+
+#[derive(Default)]
+pub struct Outbox {
+    records: VecDeque<Record>,
+    /// How many were queued since the start, and how many of them are durable.
+    queued: u64,
+    durable: u64,
+    written: VecDeque<(u64, Lsn)>,
+    waiting: VecDeque<Waiting>,
+    ready: VecDeque<(To, Arc<[u8]>)>,
+    scratch: Vec<u8>,
+    pub replies_dropped: u64,
+}
+
+struct Waiting {
+    behind: u64,
+    to: To,
+    message: Message,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum To {
+    /// And to itself.
+    All,
+    One(Signer),
+    /// Those from that one on.
+    From(u8),
+}
+
+impl Outbox {
+    pub fn record(&mut self, record: Record) {
+        self.records.push_back(record);
+        self.queued += 1;
+    }
+
+    /// Is everything written and said?
+    pub fn is_empty(&self) -> bool {
+        self.durable == self.queued && self.waiting.is_empty() && self.ready.is_empty()
+    }
+
+    /// Says something once all records so far are durable.
+    pub fn say(&mut self, to: To, message: Message) {
+        let behind = self.queued;
+        self.waiting.push_back(Waiting {
+            behind,
+            to,
+            message,
+        });
+    }
+
+    /// Says what promises nothing new. Where too much waits, it is as if it was lost on the way.
+    pub fn reply(&mut self, to: To, message: &Message) {
+        match self.ready.len() < BFT_REPLIES_MAX {
+            true => self.ready.push_back((to, message.bytes())),
+            false => self.replies_dropped += 1,
+        }
+    }
+
+    /// Hands records to the log, as long as it takes them.
+    pub fn persist(
+        &mut self,
+        append: &mut dyn FnMut(&[u8]) -> Option<Lsn>,
+        on_written: &mut dyn FnMut(&Record, Lsn),
+    ) {
+        while let Some(record) = self.records.front() {
+            record.emit(&mut self.scratch);
+            let Some(lsn) = append(&self.scratch) else {
+                return;
+            };
+            on_written(record, lsn);
+            self.records.pop_front();
+            let number = self.queued - self.records.len() as u64;
+            self.written.push_back((number, lsn));
+        }
+    }
+
+    pub fn on_durable(&mut self, durable: Durable) {
+        while let Some((number, lsn)) = self.written.front()
+            && durable.covers(*lsn)
+        {
+            self.durable = *number;
+            self.written.pop_front();
+        }
+    }
+
+    /// The next message whose records are durable; it leaves, and if it is for all, this member hears it, too.
+    pub fn release(&mut self) -> Option<Message> {
+        while let Some(first) = self.waiting.front()
+            && first.behind <= self.durable
+        {
+            let Waiting { to, message, .. } = self.waiting.pop_front()?;
+            let is_for_all = to == To::All;
+            self.ready.push_back((to, message.bytes()));
+            if is_for_all {
+                return Some(message);
+            }
+        }
+        None
+    }
+
+    pub fn next(&mut self, me: Signer, members: usize) -> Option<(Signer, Arc<[u8]>)> {
+        const _: () = assert!(BFT_MEMBERS_MAX < u8::MAX as usize);
+        loop {
+            let (to, bytes) = self.ready.pop_front()?;
+            let next = match to {
+                To::One(signer) => return Some((signer, bytes)),
+                To::All => 0,
+                To::From(next) => next,
+            };
+            let next = next + u8::from(next == me.0);
+            if usize::from(next) < members {
+                self.ready.push_front((To::From(next + 1), bytes.clone()));
+                return Some((Signer(next), bytes));
+            }
+        }
+    }
+}

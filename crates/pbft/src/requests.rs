@@ -1,0 +1,150 @@
+//! Entries that are not in the ledger yet, of this member and of others.
+
+use crate::batch::Request;
+use crate::statement::Signer;
+use crate::{BFT_BATCH_BYTES, BFT_REQUESTS_MAX};
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+use rayos_base::time::{Duration, Instant};
+use rayos_wal::Lsn;
+
+pub struct Requests {
+    /// By their authors and numbers.
+    waiting: Vec<BTreeMap<u64, Waiting>>,
+}
+
+struct Waiting {
+    request: Request,
+    /// Since then, this leader should have proposed it.
+    since: Instant,
+    /// An own one is sent to everybody then.
+    tell_at: Instant,
+    record: Option<Lsn>,
+}
+
+impl Requests {
+    pub fn new(members: usize) -> Self {
+        Self {
+            waiting: (0..members).map(|_| BTreeMap::new()).collect(),
+        }
+    }
+
+    /// May it wait here? The numbers are those of the last entries.
+    pub fn has_room(&self, request: &Request, numbers: &[u64]) -> bool {
+        let author = request.author.index();
+        let (Some(last), Some(own)) = (numbers.get(author), self.waiting.get(author)) else {
+            return false;
+        };
+        let next = last + 1..=last + BFT_REQUESTS_MAX as u64;
+        next.contains(&request.number) && !own.contains_key(&request.number)
+    }
+
+    pub fn add(&mut self, request: Request, since: Instant, tell_at: Instant) {
+        if let Some(own) = self.waiting.get_mut(request.author.index()) {
+            let waiting = Waiting {
+                since,
+                tell_at,
+                record: None,
+                request,
+            };
+            own.insert(waiting.request.number, waiting);
+        }
+    }
+
+    /// Was exactly this one checked before?
+    pub fn knows(&self, request: &Request) -> bool {
+        let own = self.waiting.get(request.author.index());
+        let known = own.and_then(|own| own.get(&request.number));
+        known.is_some_and(|known| known.request == *request)
+    }
+
+    pub fn last_number(&self, author: Signer) -> Option<u64> {
+        let own = self.waiting.get(author.index())?;
+        own.last_key_value().map(|(number, _)| *number)
+    }
+
+    pub fn of(&self, author: Signer) -> impl Iterator<Item = &Request> {
+        let own = self.waiting.get(author.index()).into_iter().flatten();
+        own.map(|(_, waiting)| &waiting.request)
+    }
+
+    pub fn count(&self) -> usize {
+        self.waiting.iter().map(BTreeMap::len).sum()
+    }
+
+    /// These have become entries.
+    pub fn forget(&mut self, numbers: &[u64]) {
+        for (own, last) in self.waiting.iter_mut().zip(numbers) {
+            while let Some(first) = own.first_entry()
+                && first.key() <= last
+            {
+                first.remove();
+            }
+        }
+    }
+
+    /// Another member leads and has as much time as the one before.
+    pub fn begin_view(&mut self, now: Instant) {
+        let all = self.waiting.iter_mut().flat_map(BTreeMap::values_mut);
+        all.for_each(|waiting| waiting.since = now);
+    }
+
+    /// Since when the oldest has waited that could have been executed.
+    pub fn waiting_since(&self, numbers: &[u64]) -> Option<Instant> {
+        let next = self.waiting.iter().zip(numbers);
+        let next = next.filter_map(|(own, last)| own.get(&(last + 1)));
+        next.map(|waiting| waiting.since).min()
+    }
+
+    /// Own ones that take long: everybody should know of them, in case the leader hides them.
+    pub fn overdue(&mut self, me: Signer, now: Instant, again: Duration) -> Vec<Request> {
+        let own = self.waiting.get_mut(me.index());
+        let own = own.into_iter().flat_map(BTreeMap::values_mut);
+        let overdue = own.filter(|waiting| waiting.tell_at <= now);
+        overdue
+            .map(|waiting| {
+                waiting.tell_at = now + again;
+                waiting.request.clone()
+            })
+            .collect()
+    }
+
+    pub fn next_tell(&self, me: Signer) -> Option<Instant> {
+        let own = self.waiting.get(me.index())?;
+        own.values().map(|waiting| waiting.tell_at).min()
+    }
+
+    /// What can be executed next, one of each author in turn, as much as fits.
+    pub fn next_batch(&self, mut numbers: Vec<u64>) -> Vec<Request> {
+        let (mut batch, mut bytes) = (Vec::new(), 0);
+        loop {
+            let before = batch.len();
+            for (own, last) in self.waiting.iter().zip(&mut numbers) {
+                let next = own.get(&(*last + 1)).map(|waiting| &waiting.request);
+                if let Some(next) = next
+                    && bytes + next.bytes() <= BFT_BATCH_BYTES
+                {
+                    bytes += next.bytes();
+                    *last += 1;
+                    batch.push(next.clone());
+                }
+            }
+            if batch.len() == before {
+                return batch;
+            }
+        }
+    }
+
+    pub fn on_written(&mut self, request: &Request, record: Lsn) {
+        let own = self.waiting.get_mut(request.author.index());
+        if let Some(waiting) = own.and_then(|own| own.get_mut(&request.number)) {
+            waiting.record = Some(record);
+        }
+    }
+
+    /// Records of own requests that a restart would need.
+    pub fn oldest_record(&self, me: Signer) -> Option<Lsn> {
+        let own = self.waiting.get(me.index())?;
+        own.values().filter_map(|waiting| waiting.record).min()
+    }
+}

@@ -1,0 +1,108 @@
+//! What must be true of all honest members, whatever the others do.
+
+use crate::keys::Ring;
+use crate::owners::planned;
+use crate::world::Plan;
+use rayos_pbft::{Bft, Certificate, Decided, Keyring, Lineage, State};
+use std::collections::{BTreeMap, BTreeSet};
+
+pub struct Checks {
+    /// The state behind each batch of each era, as the first member that executed it knew it.
+    states: BTreeMap<(u8, u64), State>,
+    /// What nodes have asked for.
+    pub appended: BTreeSet<(u8, Vec<u8>)>,
+    /// The batch in which each of them was found.
+    found: BTreeMap<Vec<u8>, u64>,
+    /// As far as any honest node knows them.
+    pub lineage: Lineage,
+    pub entries: u64,
+}
+
+impl Checks {
+    pub const fn new(lineage: Lineage) -> Self {
+        Self {
+            states: BTreeMap::new(),
+            appended: BTreeSet::new(),
+            found: BTreeMap::new(),
+            lineage,
+            entries: 0,
+        }
+    }
+
+    /// All execute the same, and nobody ever says that it is otherwise. The members are those that the honest want.
+    pub fn on_step(&mut self, plan: &Plan, bft: &mut Bft) -> Result<(), String> {
+        let view = bft.view();
+        if let Some(trouble) = view.trouble {
+            return Err(format!("member {} stopped: {trouble}", view.me.0));
+        }
+        self.on_state(bft.state())?;
+        self.entries = self.entries.max(view.entries);
+        while let Some(last) = bft
+            .lineage()
+            .handovers()
+            .get(self.lineage.handovers().len())
+        {
+            let is_planned = last.state.agreed == planned(plan, self.lineage.present());
+            self.lineage.push(last.clone());
+            if !is_planned || !self.lineage.is_valid(&Ring::default()) {
+                return Err(format!(
+                    "the honest never agreed to {:?}",
+                    last.state.agreed
+                ));
+            }
+        }
+        while let Some(decided) = bft.next_decided() {
+            self.on_decided(plan, &decided)?;
+        }
+        Ok(())
+    }
+
+    fn on_state(&mut self, state: &State) -> Result<(), String> {
+        let known = self.states.entry((state.era, state.sequence));
+        match known.or_insert_with(|| state.clone()) == state {
+            true => Ok(()),
+            false => Err(format!("two states behind batch {}", state.sequence)),
+        }
+    }
+
+    /// Entries are those of their authors, each is there once, and certificates prove them.
+    fn on_decided(&mut self, plan: &Plan, decided: &Decided) -> Result<(), String> {
+        self.on_state(&decided.checkpoint.state)?;
+        let sequence = decided.checkpoint.state.sequence;
+        let era = self.lineage.era(decided.before.era);
+        let mut before = decided.before.clone();
+        let mut entry = None;
+        for request in decided.batch.requests() {
+            if !before.apply_request(request) {
+                continue;
+            }
+            entry = Some((request.author, request.number));
+            let node = era
+                .members
+                .node(request.author)
+                .ok_or("a stranger's entry")?;
+            if !plan.is_honest(node.into()) || request.text.starts_with(b"members") {
+                continue;
+            }
+            if !self.appended.contains(&(node, request.text.to_vec())) {
+                return Err(format!("node {node} never wrote that"));
+            }
+            let found = self.found.entry(request.text.to_vec()).or_insert(sequence);
+            if *found != sequence {
+                return Err(format!("one entry in batches {found} and {sequence}"));
+            }
+        }
+        let Some((author, number)) = entry else {
+            return Ok(());
+        };
+        let certificate = Certificate::of(decided, author, number);
+        let certificate = certificate.ok_or("an entry without a certificate")?;
+        let sizes = (plan.settings.sizes)(era.members.list().len());
+        (certificate.verify(&*Ring::default().keys(era), &sizes))
+            .map_err(|why| format!("the certificate of batch {sequence}: {why}"))
+    }
+
+    pub fn is_found(&self, text: &[u8]) -> bool {
+        self.found.contains_key(text)
+    }
+}

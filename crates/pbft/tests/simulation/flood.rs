@@ -1,0 +1,38 @@
+//! One member sends as much as it can: what that costs the others.
+
+use crate::runs;
+use crate::world::{SECOND, World};
+use rayos_base::prng::Prng;
+use rayos_pbft::Lie;
+use std::sync::atomic::Ordering;
+
+const SECONDS: u64 = 3;
+
+/// Messages that an honest member gets, and signatures that it checks, with a liar that sends each message again and
+/// again, and all of them wrong.
+fn cost(floods: usize) -> (u64, u64) {
+    let mut prng = Prng::new(3);
+    let mut plan = runs::plan(&mut prng, 4, 0);
+    plan.liars = 1 << 3;
+    plan.lies = vec![Lie::ForgeViews, Lie::ForgeCheckpoints, Lie::Impersonate];
+    plan.lies.extend(vec![Lie::Flood; floods]);
+    (plan.lost, plan.doubled, plan.crashes) = (0, 0, 0);
+    let mut world = World::new(prng, plan);
+    let run = world.run_until(SECONDS * SECOND);
+    run.expect("one of four may lie");
+    let (node, entries) = (&world.nodes[0], world.checks.entries);
+    let (heard, checked) = (node.heard, node.ring.checked.load(Ordering::Relaxed));
+    println!("{floods} floods: {heard} messages, {checked} signatures checked, {entries} entries");
+    (heard, checked)
+}
+
+#[test]
+fn a_flood_costs_the_others_bounded_work() {
+    let (few, usual) = cost(0);
+    let (many, flooded) = cost(2);
+    assert!(many > 50 * few, "{many} messages are no flood");
+    assert!(
+        flooded < 2 * usual,
+        "{flooded} signatures instead of {usual}"
+    );
+}

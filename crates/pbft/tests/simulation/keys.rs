@@ -1,0 +1,79 @@
+//! Signatures that cost nothing: only the simulation knows the secrets.
+
+use crate::bugs::Bug;
+use rayos_pbft::{Era, Keyring, Member, Signature, Signatures, Signer, Statement, Tag, Verifier};
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+pub fn member(node: usize) -> Member {
+    let node = node as u8;
+    Member {
+        node,
+        key: [node; 32],
+    }
+}
+
+#[derive(Clone, Default)]
+pub struct Ring {
+    pub node: usize,
+    pub bug: Option<Bug>,
+    /// How many signatures were checked.
+    pub checked: Arc<AtomicU64>,
+}
+
+struct Keys {
+    ring: Ring,
+    era: Era,
+    me: Signer,
+}
+
+impl Keyring for Ring {
+    fn keys(&self, era: &Era) -> Arc<dyn Signatures> {
+        Arc::new(Keys {
+            ring: self.clone(),
+            era: era.clone(),
+            me: era.signer(&member(self.node)),
+        })
+    }
+}
+
+impl Keys {
+    fn of(&self, signer: Signer, statement: &Statement) -> Signature {
+        let mut hasher = DefaultHasher::new();
+        (signer, self.era.number()).hash(&mut hasher);
+        (statement.kind as u8, statement.view, statement.sequence).hash(&mut hasher);
+        statement.digest.hash(&mut hasher);
+        let mut signature = [0; 64];
+        signature[..8].copy_from_slice(&hasher.finish().to_le_bytes());
+        signature
+    }
+}
+
+impl Verifier for Keys {
+    fn is_valid(&self, signer: Signer, statement: &Statement, signature: &Signature) -> bool {
+        self.ring.checked.fetch_add(1, Ordering::Relaxed);
+        let members = self.era.members.list().len() as u8;
+        let is_checked = self.ring.bug.is_none_or(|bug| bug.checks(statement.kind));
+        let is_of = |signer| *signature == self.of(signer, statement);
+        let is_right = match self.ring.bug {
+            Some(Bug::VotesCountTwice) => (0..members).any(|it| is_of(Signer(it))),
+            _ => is_of(signer),
+        };
+        signer.0 < members && (!is_checked || is_right)
+    }
+}
+
+impl Signatures for Keys {
+    fn sign(&self, statement: &Statement) -> Signature {
+        self.of(self.me, statement)
+    }
+
+    /// The network changes no bytes, so it is enough to name the sender.
+    fn tag(&self, from: Signer, _: Signer, _: &[u8]) -> Tag {
+        match self.ring.bug {
+            Some(Bug::SendersAreBelieved | Bug::NothingIsChecked) => Tag::default(),
+            _ => [from.0; 16],
+        }
+    }
+}

@@ -1,0 +1,50 @@
+//! Messages with changed bytes, whose signatures count nevertheless.
+
+use crate::bugs::Bug;
+use crate::runs;
+use crate::world::{MILLISECOND, SECOND, World};
+use rayos_base::prng::Prng;
+use rayos_base::seeds::seeds;
+use rayos_base::time::Instant;
+
+#[test]
+fn changed_messages_reach_no_invariant_for_any_seed() {
+    for seed in seeds(0..20) {
+        mutate(seed, 5_000);
+    }
+}
+
+/// A node has been off while the others went on, and then gets their messages, roughly in order.
+fn mutate(seed: u64, messages: u64) {
+    let mut prng = Prng::new(seed);
+    let mut plan = runs::plan(&mut prng, 4, 0);
+    (plan.bug, plan.spares, plan.crashes) = (Some(Bug::NothingIsChecked), 2, 0);
+    let mut world = World::new(prng, plan);
+    world.recorded = Some(Vec::new());
+    world.power_off(0);
+    world.run_until(4 * SECOND).expect("nobody lies yet");
+    let recorded = world.recorded.take().unwrap_or_default();
+    let mut prng = Prng::new(!seed);
+    for count in 0..messages {
+        if count % 1_000 == 0 {
+            // One that has stopped would hear nothing more.
+            world.power_off(0);
+            world.start(0);
+        }
+        let Some(party) = &mut world.nodes[0].party else {
+            panic!("the member was just started");
+        };
+        let place = count * recorded.len() as u64 / messages + prng.below(30);
+        let mut bytes = recorded[place as usize % recorded.len()].clone();
+        for _ in 0..prng.below(3) {
+            let place = prng.below(bytes.len() as u64) as usize;
+            bytes[place] = [0, 1, 0xff, prng.next_u64() as u8][prng.below(4) as usize];
+        }
+        bytes.truncate(bytes.len() - [0, 0, 0, 1][prng.below(4) as usize]);
+        let now = Instant::from_nanos(world.now + count * MILLISECOND);
+        let from = prng.below(7) as u8;
+        // What is not understood is an error, and that is all.
+        let _ = party.receive(now, from, &bytes);
+        world.advance(0, now);
+    }
+}

@@ -1,0 +1,137 @@
+//! Whole ledgers under random faults, with as many liars as they tolerate and with more.
+
+use crate::world::{MILLISECOND, Plan, SECOND, World};
+use rayos_base::prng::Prng;
+use rayos_base::seeds::seeds;
+use rayos_pbft::{Lie, Settings, Sizes};
+
+const MEMBERS: [usize; 5] = [4, 7, 10, 16, 32];
+
+fn some_of(prng: &mut Prng, members: usize, count: usize) -> u32 {
+    let mut chosen = 0_u32;
+    while (chosen.count_ones() as usize) < count {
+        chosen |= 1 << prng.below(members as u64);
+    }
+    chosen
+}
+
+pub fn plan(prng: &mut Prng, members: usize, liars: usize) -> Plan {
+    let lies = (0..1 + prng.below(2)).map(|_| Lie::ALL[prng.below(11) as usize].0);
+    let lies = lies.map(|lie| match lie {
+        // Simulating several floods takes minutes; `flood.rs` measures one.
+        Lie::Flood if liars > 1 => Lie::Replay,
+        lie => lie,
+    });
+    let lies = lies.collect();
+    Plan {
+        founders: members,
+        spares: 0,
+        liars: some_of(prng, members, liars),
+        lies,
+        delay: (MILLISECOND / 10, MILLISECOND * (1 + prng.below(40))),
+        lost: prng.below(3) * prng.below(100),
+        doubled: prng.below(100),
+        crashes: prng.below(3) * prng.below(20),
+        flush: prng.below(5 * MILLISECOND),
+        checking: prng.below(2) * prng.below(10 * MILLISECOND),
+        settings: Settings {
+            ledger_bytes_max: [2_000, 1 << 20][prng.below(2) as usize],
+            ..Settings::default()
+        },
+        bug: None,
+    }
+}
+
+/// One ledger with liars and faults, and then only with liars; its entries, and its changes of the members.
+fn run(seed: u64) -> Result<[u64; 2], String> {
+    let mut prng = Prng::new(seed);
+    let members = match prng.below(40) {
+        0 => 32,
+        1 | 2 => 16,
+        chance => [4, 4, 4, 7, 10][chance as usize % 5],
+    };
+    let liars = prng.below(Sizes::of(members).faulty as u64 + 1) as usize;
+    let mut plan = plan(&mut prng, members, liars);
+    if members < 32 && prng.one_in(2) {
+        plan.spares = 2;
+    }
+    let seconds = if members > 10 { 3 } else { 10 };
+    let mut world = World::new(prng, plan);
+    world.run_until(seconds * SECOND)?;
+    world.heal(400 * SECOND)?;
+    Ok([
+        world.checks.entries,
+        world.checks.lineage.handovers().len() as u64,
+    ])
+}
+
+#[test]
+fn the_honest_keep_one_ledger_for_any_seed() {
+    let (mut entries, mut changes) = (0, 0);
+    for seed in seeds(0..30) {
+        let counts = run(seed).unwrap_or_else(|why| panic!("{why}"));
+        entries += counts[0];
+        changes += counts[1];
+    }
+    println!("{entries} entries, {changes} changes of the members");
+}
+
+/// Twenty seconds of lies: does anything look wrong?
+pub fn find(prng: Prng, plan: Plan) -> Option<String> {
+    let mut world = World::new(prng, plan);
+    world.run_until(20 * SECOND).err()
+}
+
+/// So many are in any two quorums, and can sign both of what these decide.
+#[test]
+fn too_many_liars_are_found_out() {
+    for members in MEMBERS {
+        let sizes = Sizes::of(members);
+        let liars = 2 * sizes.quorum - members;
+        assert!(liars > sizes.faulty);
+        let found = (0..50).find_map(|seed| {
+            let mut prng = Prng::new(seed);
+            let plan = Plan {
+                // The first leader is one of them.
+                liars: (1 << liars) - 1,
+                lies: vec![Lie::Equivocate],
+                crashes: 0,
+                lost: 0,
+                ..plan(&mut prng, members, liars)
+            };
+            Some((seed, find(prng, plan)?))
+        });
+        let (seed, why) = found.unwrap_or_else(|| panic!("{liars} of {members} change nothing"));
+        println!("{liars} of {members}, seed {seed}: {why}");
+    }
+}
+
+/// In the time of the simulation; what signatures cost is in `docs/BENCHMARKS.md`.
+#[test]
+fn members_decide_within_300_ms() -> Result<(), String> {
+    for members in MEMBERS {
+        let mut prng = Prng::new(1);
+        let plan = Plan {
+            delay: (MILLISECOND, MILLISECOND),
+            lost: 0,
+            doubled: 0,
+            crashes: 0,
+            flush: MILLISECOND,
+            checking: MILLISECOND,
+            ..plan(&mut prng, members, 0)
+        };
+        let mut world = World::new(prng, plan);
+        let mut slowest = 0;
+        for turn in 0..50 {
+            let text = world.append(turn % members)?;
+            let (text, began) = (text.ok_or("refused")?, world.now);
+            while !world.checks.is_found(&text) {
+                world.run_until(world.now + MILLISECOND)?;
+            }
+            slowest = slowest.max(world.now - began);
+        }
+        println!("{members} members: {} ms at most", slowest / MILLISECOND);
+        assert!(slowest < 300 * MILLISECOND);
+    }
+    Ok(())
+}

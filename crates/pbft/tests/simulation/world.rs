@@ -1,0 +1,398 @@
+//! Members on simulated disks and a simulated network.
+
+use crate::bugs::Bug;
+use crate::checks::Checks;
+use crate::keys::{Ring, member};
+use rayos_base::prng::Prng;
+use rayos_base::time::Instant;
+use rayos_pbft::{
+    Bft, Envelope, Lie, Lies, Lineage, Members, Message, Party, Recovery, Settings, Start,
+};
+use rayos_wal::{LogModel, Lsn};
+use std::cmp::Reverse;
+use std::collections::BinaryHeap;
+use std::rc::Rc;
+
+pub const MILLISECOND: u64 = 1_000_000;
+pub const SECOND: u64 = 1_000 * MILLISECOND;
+
+/// What is different in each world.
+#[derive(Clone, Debug)]
+pub struct Plan {
+    pub founders: usize,
+    /// Nodes that may be admitted; without any, the members never change.
+    pub spares: usize,
+    /// Those that lie, by their bits, and how.
+    pub liars: u32,
+    pub lies: Vec<Lie>,
+    /// The way from member to member takes between these.
+    pub delay: (u64, u64),
+    /// Of a thousand messages.
+    pub lost: u64,
+    pub doubled: u64,
+    /// Honest members whose power goes in a minute.
+    pub crashes: u64,
+    pub flush: u64,
+    /// So long signatures wait for their check.
+    pub checking: u64,
+    pub settings: Settings,
+    pub bug: Option<Bug>,
+}
+
+impl Plan {
+    pub const fn is_honest(&self, node: usize) -> bool {
+        self.liars >> node & 1 == 0
+    }
+}
+
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Event {
+    Deliver(usize, usize, Vec<u8>),
+    Flushed(usize, u64),
+    Wake(usize),
+    Start(usize),
+    Check(usize),
+    Write,
+    Consent,
+    Crash,
+    Cut,
+}
+
+#[derive(Default)]
+pub struct Node {
+    pub party: Option<Party>,
+    pub ring: Ring,
+    /// Messages that it got.
+    pub heard: u64,
+    /// The number of its read, and the entries that there were when it began.
+    pub read: Option<(u64, u64)>,
+    disk: LogModel,
+    flushing: Option<(u64, Lsn)>,
+    is_checking: bool,
+    wake_at: Option<u64>,
+}
+
+pub struct World {
+    pub plan: Plan,
+    pub nodes: Vec<Node>,
+    pub now: u64,
+    pub checks: Checks,
+    /// All messages, for those who want to change them.
+    pub recorded: Option<Vec<Vec<u8>>>,
+    prng: Prng,
+    events: BinaryHeap<Reverse<(u64, u64, Event)>>,
+    count: u64,
+    /// Members that hear only each other, by their bits.
+    island: u32,
+    is_healed: bool,
+}
+
+impl World {
+    pub fn new(prng: Prng, plan: Plan) -> Self {
+        let nodes = (0..plan.founders + plan.spares)
+            .map(|_| Node::default())
+            .collect();
+        let founders = Members::new((0..plan.founders).map(member).collect());
+        let checks = Checks::new(Lineage::new(founders.expect("1 to 32 founders")));
+        let mut world = Self {
+            nodes,
+            now: 0,
+            checks,
+            recorded: None,
+            prng,
+            events: BinaryHeap::new(),
+            count: 0,
+            island: 0,
+            is_healed: false,
+            plan,
+        };
+        for node in 0..world.nodes.len() {
+            world.start(node);
+        }
+        world.after(MILLISECOND, Event::Write);
+        if world.plan.spares > 0 {
+            world.after(SECOND / 2, Event::Consent);
+        }
+        if world.plan.crashes > 0 {
+            world.after(SECOND, Event::Crash);
+            world.after(SECOND, Event::Cut);
+        }
+        world
+    }
+
+    fn after(&mut self, wait: u64, event: Event) {
+        self.count += 1;
+        let at = self.now + wait;
+        self.events.push(Reverse((at, self.count, event)));
+    }
+
+    pub fn bft(&mut self, node: usize) -> Option<&mut Bft> {
+        Some(&mut self.nodes[node].party.as_mut()?.bft)
+    }
+
+    pub fn start(&mut self, index: usize) {
+        let node = &mut self.nodes[index];
+        (node.ring.node, node.ring.bug) = (index, self.plan.bug);
+        let mut recovery = Recovery::default();
+        for (lsn, record) in node.disk.records() {
+            let read = recovery.learn(lsn, record);
+            read.expect("a member reads what it wrote");
+        }
+        let start = Start {
+            own: member(index),
+            founders: self.checks.lineage.founders().clone(),
+            settings: self.plan.settings,
+            keyring: Rc::new(node.ring.clone()),
+        };
+        let party = Party::new(recovery, start, Instant::from_nanos(self.now));
+        let party = node
+            .party
+            .insert(party.expect("the log has all that is needed"));
+        party.lie((!self.plan.is_honest(index)).then(|| {
+            Lies {
+                ways: self.plan.lies.clone(),
+                accomplices: (0..32)
+                    .filter(|it| !self.plan.is_honest(usize::from(*it)))
+                    .collect(),
+                seed: self.prng.next_u64(),
+            }
+        }));
+        self.after(0, Event::Wake(index));
+    }
+
+    pub fn run_until(&mut self, end: u64) -> Result<(), String> {
+        while let Some(Reverse((at, _, event))) = self.events.pop() {
+            if at > end {
+                self.after(at - self.now, event);
+                break;
+            }
+            self.now = at;
+            self.happen(event)?;
+        }
+        self.now = end;
+        Ok(())
+    }
+
+    fn happen(&mut self, event: Event) -> Result<(), String> {
+        match event {
+            Event::Deliver(from, to, bytes) => self.deliver(from, to, &bytes),
+            Event::Check(index) => {
+                self.nodes[index].is_checking = false;
+                if let Some(bft) = self.bft(index) {
+                    bft.check_here();
+                }
+                self.tick(index)
+            }
+            Event::Flushed(index, boot) => {
+                let node = &mut self.nodes[index];
+                match node.flushing {
+                    Some((flush, through)) if flush == boot => {
+                        node.flushing = None;
+                        node.disk.flush(through);
+                        self.tick(index)
+                    }
+                    _ => Ok(()),
+                }
+            }
+            Event::Wake(index) => {
+                self.nodes[index].wake_at.take_if(|at| *at <= self.now);
+                self.tick(index)
+            }
+            Event::Start(index) => {
+                if self.nodes[index].party.is_none() {
+                    self.start(index);
+                }
+                Ok(())
+            }
+            _ if self.is_healed => Ok(()),
+            Event::Write => self.write(),
+            Event::Consent => {
+                let wait = self.prng.below(4 * SECOND);
+                self.after(wait, Event::Consent);
+                self.consent()
+            }
+            Event::Crash => self.crash(),
+            Event::Cut => {
+                self.island = match self.prng.one_in(2) {
+                    true => 0,
+                    false => self.prng.next_u64() as u32,
+                };
+                let wait = self.prng.below(3 * SECOND);
+                self.after(wait, Event::Cut);
+                Ok(())
+            }
+        }
+    }
+
+    fn deliver(&mut self, from: usize, to: usize, bytes: &[u8]) -> Result<(), String> {
+        let node = &mut self.nodes[to];
+        let Some(party) = &mut node.party else {
+            return Ok(());
+        };
+        node.heard += 1;
+        let now = Instant::from_nanos(self.now);
+        let understood = party.receive(now, from as u8, bytes);
+        if self.plan.is_honest(from) {
+            understood.map_err(|why| why.to_string())?;
+        } else if let Ok(Envelope::Sealed(era, _, message)) = Envelope::parse(bytes)
+            && self.plan.lies.contains(&Lie::Impersonate)
+            && let Ok(Message::Vote(vote)) = Message::parse(message)
+            && let Some(other) = party.bft.lineage().era(era).members.node(vote.signer)
+        {
+            // It knows the cluster key, so it can deceive the transport, too.
+            party
+                .receive(now, other, bytes)
+                .map_err(|why| why.to_string())?;
+        }
+        if self.plan.checking == 0 {
+            party.bft.check_here();
+        } else if !std::mem::replace(&mut node.is_checking, true) {
+            self.after(self.plan.checking, Event::Check(to));
+        }
+        self.tick(to)
+    }
+
+    /// A turn of one member alone, whose messages nobody gets.
+    pub fn advance(&mut self, index: usize, now: Instant) {
+        let node = &mut self.nodes[index];
+        if let Some(party) = &mut node.party {
+            party.bft.check_here();
+            party.step(now, node.disk.durable());
+            party
+                .bft
+                .persist(&mut |record| Some(node.disk.append(record)));
+            while party.next_message().is_some() {}
+            node.disk.flush(node.disk.last_lsn());
+        }
+    }
+
+    pub fn tick(&mut self, index: usize) -> Result<(), String> {
+        let now = Instant::from_nanos(self.now);
+        let bug = self.plan.bug;
+        let node = &mut self.nodes[index];
+        let Some(party) = &mut node.party else {
+            return Ok(());
+        };
+        party.step(now, node.disk.durable());
+        let messages: Vec<_> = std::iter::from_fn(|| party.next_message()).collect();
+        let bft = &mut party.bft;
+        let disk = &mut node.disk;
+        bft.persist(
+            &mut |record| match bug.is_none_or(|bug| bug.stores(record)) {
+                true => Some(disk.append(record)),
+                false => Some(disk.last_lsn()),
+            },
+        );
+        if let Some(needed) = bft.needed_from(disk.durable()) {
+            disk.checkpoint(needed);
+        }
+        if bug == Some(Bug::FlushesAreIgnored) {
+            // It says so, and the next power cut shows that it was not true.
+            node.flushing = None;
+        }
+        let last = node.disk.last_lsn();
+        let flush = (node.flushing.is_none() && !node.disk.durable().covers(last)).then(|| {
+            self.count += 1;
+            node.flushing = Some((self.count, last));
+            self.count
+        });
+        let wake_at = bft.next_deadline().as_nanos().max(self.now + MILLISECOND);
+        let is_earlier = node.wake_at.is_none_or(|it| wake_at < it);
+        if is_earlier {
+            node.wake_at = Some(wake_at);
+        }
+        if self.plan.is_honest(index) {
+            self.checks.on_step(&self.plan, bft)?;
+            self.judge_read(index)?;
+        }
+        if let Some(number) = flush {
+            self.after(self.plan.flush, Event::Flushed(index, number));
+        }
+        if is_earlier {
+            self.after(wake_at - self.now, Event::Wake(index));
+        }
+        for (to, bytes) in messages {
+            self.send(index, to.into(), bytes);
+        }
+        Ok(())
+    }
+
+    fn send(&mut self, from: usize, to: usize, bytes: Vec<u8>) {
+        let is_cut = (self.island >> from ^ self.island >> to) & 1 == 1;
+        let copies = match self.prng.below(1000) {
+            chance if chance < self.plan.lost => 0,
+            chance if chance < self.plan.lost + self.plan.doubled => 2,
+            _ => 1,
+        };
+        if is_cut && !self.is_healed {
+            return;
+        }
+        if let Some(recorded) = &mut self.recorded {
+            recorded.push(bytes.clone());
+        }
+        for _ in 0..copies {
+            let (least, most) = self.plan.delay;
+            let wait = least + self.prng.below(most - least + 1);
+            self.after(wait, Event::Deliver(from, to, bytes.clone()));
+        }
+    }
+
+    fn write(&mut self) -> Result<(), String> {
+        let index = self.prng.below(self.nodes.len() as u64) as usize;
+        match self.prng.one_in(4) {
+            true => self.read(index)?,
+            false => drop(self.append(index)?),
+        }
+        let pause = [MILLISECOND, 20 * MILLISECOND, 300 * MILLISECOND];
+        let pause = pause[self.prng.below(3) as usize];
+        let wait = 1 + self.prng.below(pause);
+        self.after(wait, Event::Write);
+        Ok(())
+    }
+
+    fn crash(&mut self) -> Result<(), String> {
+        let all = self.prng.one_in(4);
+        let one = self.prng.below(self.nodes.len() as u64) as usize;
+        let victims = if all {
+            0..self.nodes.len()
+        } else {
+            one..one + 1
+        };
+        for index in victims {
+            self.power_off(index);
+            let wait = self.prng.below(2 * SECOND);
+            self.after(wait, Event::Start(index));
+        }
+        let wait = self.prng.below(2 * 60 * SECOND / self.plan.crashes);
+        self.after(wait, Event::Crash);
+        Ok(())
+    }
+
+    pub fn power_off(&mut self, index: usize) {
+        let node = &mut self.nodes[index];
+        node.party = None;
+        node.flushing = None;
+        node.read = None;
+        let (kept, last) = (node.disk.durable().through().0, node.disk.last_lsn().0);
+        let survivor = kept + self.prng.below(last - kept + 1);
+        node.disk.crash(Lsn(survivor));
+        if self.plan.bug == Some(Bug::FlushesAreIgnored) {
+            let records: Vec<_> = (node.disk.records()).map(|(_, it)| it.to_vec()).collect();
+            let lost = self.prng.below(20) as usize;
+            node.disk = LogModel::default();
+            for record in &records[..records.len().saturating_sub(lost)] {
+                node.disk.append(record);
+            }
+            node.disk.flush(node.disk.last_lsn());
+        }
+    }
+
+    pub fn end_faults(&mut self) {
+        self.is_healed = true;
+        (self.plan.lost, self.plan.doubled) = (0, 0);
+        self.plan.delay = (MILLISECOND, 2 * MILLISECOND);
+        for index in 0..self.nodes.len() {
+            self.after(0, Event::Start(index));
+        }
+    }
+}

@@ -1,0 +1,211 @@
+//! Streams of bytes between two nodes, for what is too long for a message.
+//!
+//! They are made of the transport's messages, so they are authenticated and encrypted.
+//!
+//! Limits: those below. A stream takes at most half of the queue to its node.
+//! Invariant: what is read is a prefix of what was written. Users mark the end themselves.
+
+pub mod stream;
+#[cfg(test)]
+mod tests;
+
+use crate::{CLUSTER_PEER_MESSAGES_MAX, Channel, Transport};
+use alloc::vec::Vec;
+use core::fmt;
+use rayos_base::metric::Usage;
+use rayos_base::pause::Pause;
+use rayos_base::time::Instant;
+use stream::{Head, Kind, Stream};
+
+limits! {
+    /// Streams to and from other nodes; together they leave short messages for others.
+    BULK_STREAMS_MAX = 6;
+    /// Bytes that a stream buffers in each direction.
+    BULK_WINDOW_BYTES = 128 * 1024;
+}
+
+/// Who accepts a stream at the other node.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum BulkService {
+    Containers,
+    Machines,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct BulkId {
+    /// The other node.
+    pub node: u8,
+    number: u64,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum BulkError {
+    /// `BULK_STREAMS_MAX` are open.
+    Full,
+    /// The other node has closed or refused the stream, or has restarted.
+    Closed,
+    /// The other node has been silent for five seconds.
+    Lost,
+}
+
+/// Takes a message for a node, or says that it has no room now.
+type Post<'a> = dyn FnMut(u8, &[u8]) -> bool + 'a;
+
+pub struct Bulk {
+    streams: Vec<Stream>,
+    /// Begins at random, so that no other node and no other boot has the same numbers.
+    next_number: u64,
+    /// Streams that the other node has and this one does not.
+    unknown: Vec<BulkId>,
+    refused: u64,
+}
+
+impl Bulk {
+    pub const fn new(seed: u64) -> Self {
+        Self {
+            streams: Vec::new(),
+            next_number: seed,
+            unknown: Vec::new(),
+            refused: 0,
+        }
+    }
+
+    /// The stream can be written to at once.
+    pub fn open(
+        &mut self,
+        now: Instant,
+        node: u8,
+        service: BulkService,
+    ) -> Result<BulkId, BulkError> {
+        self.next_number = self.next_number.wrapping_add(1);
+        let id = BulkId {
+            node,
+            number: self.next_number,
+        };
+        self.add(Stream::opening(now, id, service as u8))?;
+        Ok(id)
+    }
+
+    fn add(&mut self, stream: Stream) -> Result<(), BulkError> {
+        if self.streams.len() == BULK_STREAMS_MAX {
+            self.refused += 1;
+            return Err(BulkError::Full);
+        }
+        self.streams.push(stream);
+        Ok(())
+    }
+
+    /// Does a stream wait for `accept`?
+    pub fn has_offers(&self) -> bool {
+        self.streams.iter().any(|it| it.offered_to.is_some())
+    }
+
+    /// A stream that another node has opened. It is refused unless it is accepted in that tick.
+    pub fn accept(&mut self, service: BulkService) -> Option<BulkId> {
+        let mut streams = self.streams.iter_mut();
+        let stream = streams.find(|it| it.offered_to == Some(service as u8))?;
+        stream.offered_to = None;
+        Some(stream.id)
+    }
+
+    fn stream(&mut self, id: BulkId) -> Result<&mut Stream, BulkError> {
+        let found = self.streams.iter_mut().find(|it| it.id == id);
+        found.ok_or(BulkError::Closed)
+    }
+
+    /// Takes as many bytes as fit and says how many.
+    pub fn write(&mut self, id: BulkId, bytes: &[u8]) -> Result<usize, BulkError> {
+        self.stream(id)?.write(bytes)
+    }
+
+    /// Written bytes that have not reached the other node; the rest of `BULK_WINDOW_BYTES` is free.
+    pub fn unconfirmed(&self, id: BulkId) -> usize {
+        let found = self.streams.iter().find(|it| it.id == id);
+        found.map_or(0, Stream::unconfirmed)
+    }
+
+    /// Gives 0 if nothing has come yet, and an error only after the last byte.
+    pub fn read(&mut self, id: BulkId, into: &mut [u8]) -> Result<usize, BulkError> {
+        self.stream(id)?.read(into)
+    }
+
+    /// Every stream must be closed, also after an error. What was written still goes out.
+    pub fn close(&mut self, id: BulkId) {
+        if let Ok(stream) = self.stream(id) {
+            stream.close();
+        }
+    }
+
+    pub fn receive(&mut self, now: Instant, transport: &mut Transport) {
+        while let Some((node, message)) = transport.take(Channel::Bulk) {
+            self.on_message(now, node, message);
+        }
+        self.step(now);
+    }
+
+    pub fn on_pause(&mut self, pause: Pause) {
+        self.streams.iter_mut().for_each(|it| it.on_pause(pause));
+    }
+
+    fn step(&mut self, now: Instant) {
+        self.streams.iter_mut().for_each(|it| it.step(now));
+    }
+
+    fn on_message(&mut self, now: Instant, node: u8, message: &[u8]) {
+        let Some((head, bytes)) = Head::parse(message) else {
+            return;
+        };
+        let id = BulkId {
+            node,
+            number: head.number,
+        };
+        let is_handled = match (self.stream(id), head.kind) {
+            (Ok(stream), _) => return stream.on_message(now, &head, bytes),
+            (_, Kind::Open(service)) => self.add(Stream::offered(now, id, service)).is_ok(),
+            (_, kind) => kind == Kind::Closed,
+        };
+        if !is_handled && !self.unknown.contains(&id) {
+            self.unknown.push(id);
+        }
+    }
+
+    pub fn send(&mut self, transport: &mut Transport) {
+        self.transmit(&mut |node, message| {
+            transport.backlog(node) < CLUSTER_PEER_MESSAGES_MAX / 2
+                && transport.send(node, Channel::Bulk, message).is_ok()
+        });
+    }
+
+    fn transmit(&mut self, post: &mut Post<'_>) {
+        let over = self.streams.extract_if(.., |it| it.is_over());
+        for id in over.map(|it| it.id).chain(self.unknown.drain(..)) {
+            // If this is lost, the other node's next message brings it up again.
+            post(id.node, &Head::closed(id).bytes());
+        }
+        for stream in &mut self.streams {
+            stream.transmit(post);
+        }
+        // Streams to the same node take turns at its queue.
+        let first = self.streams.len().min(1);
+        self.streams.rotate_left(first);
+    }
+
+    pub fn next_deadline(&self) -> Option<Instant> {
+        self.streams.iter().filter_map(Stream::next_deadline).min()
+    }
+
+    pub fn usage(&self) -> Usage {
+        let usage = Usage::of("BULK_STREAMS_MAX", BULK_STREAMS_MAX);
+        usage.used(self.streams.len() as u64).refused(self.refused)
+    }
+}
+
+impl fmt::Display for BulkError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Full => "too many transfers are under way; try again",
+            Self::Closed => "the other node has ended the transfer",
+            Self::Lost => "the other node does not answer",
+        })
+    }
+}

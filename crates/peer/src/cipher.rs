@@ -1,0 +1,61 @@
+//! Sealing and opening of bytes: ChaCha20-Poly1305 (RFC 8439).
+
+use chacha20poly1305::aead::AeadInOut;
+use chacha20poly1305::{ChaCha20Poly1305, KeyInit};
+
+pub type Key = [u8; 32];
+
+pub const TAG_BYTES: usize = 16;
+
+/// Encrypts `text` in its place; the tag vouches for `header` too.
+///
+/// No number may be used twice with the same key.
+pub fn seal(key: &Key, number: u64, header: &[u8], text: &mut [u8]) -> [u8; TAG_BYTES] {
+    let cipher = ChaCha20Poly1305::new(key.into());
+    let tag = cipher.encrypt_inout_detached(&nonce(number).into(), header, text.into());
+    invariant!(tag.is_ok(), "a text of 256 GiB was to be sealed");
+    tag.map(Into::into).unwrap_or_default()
+}
+
+/// Decrypts what `seal` has made and its tag behind it; `None` if a bit of anything differs.
+pub fn open<'s>(key: &Key, number: u64, header: &[u8], sealed: &'s mut [u8]) -> Option<&'s [u8]> {
+    let (text, tag) = sealed.split_last_chunk_mut::<TAG_BYTES>()?;
+    let cipher = ChaCha20Poly1305::new(key.into());
+    let tag = (*tag).into();
+    let opened =
+        cipher.decrypt_inout_detached(&nonce(number).into(), header, (&mut *text).into(), &tag);
+    opened.ok().map(|()| &*text)
+}
+
+/// As Noise writes it (12.3): four zero bytes, then the number.
+fn nonce(number: u64) -> [u8; 12] {
+    let mut nonce = [0; 12];
+    nonce[4..].copy_from_slice(&number.to_le_bytes());
+    nonce
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_changed_bit_of_anything_closes_it() {
+        let (key, header) = ([7; 32], [1, 2, 3]);
+        let mut sealed = *b"hello................";
+        let (text, tag) = sealed.split_at_mut(5);
+        tag.copy_from_slice(&seal(&key, 9, &header, text));
+        assert_eq!(
+            open(&key, 9, &header, &mut sealed.clone()),
+            Some(&b"hello"[..])
+        );
+        assert_eq!(open(&key, 8, &header, &mut sealed.clone()), None);
+        assert_eq!(open(&key, 9, &[1, 2], &mut sealed.clone()), None);
+        assert_eq!(open(&[8; 32], 9, &header, &mut sealed.clone()), None);
+        for bit in 0..8 * sealed.len() {
+            let mut damaged = sealed;
+            damaged[bit / 8] ^= 1 << (bit % 8);
+            assert_eq!(open(&key, 9, &header, &mut damaged), None);
+        }
+        assert_eq!(open(&key, 9, &header, &mut [0; 15]), None);
+    }
+}

@@ -1,0 +1,253 @@
+//! Two nodes agree on keys: Noise_NNpsk0_25519_ChaChaPoly_SHA256, revision 34.
+//!
+//! Only who knows the cluster key can take part. Both sides add a random secret that is
+//! forgotten afterwards, so whoever learns the cluster key later cannot read what was
+//! recorded before. A node that has the key can pretend to be any other node.
+
+use crate::cipher::{Key, TAG_BYTES, open, seal};
+use hkdf::Hkdf;
+use rayos_base::digest::{Digest, sha256};
+use rayos_base::fixed::Vec;
+use sha2::Sha256;
+use x25519_dalek::{X25519_BASEPOINT_BYTES, x25519};
+
+const PROTOCOL: &[u8] = b"Noise_NNpsk0_25519_ChaChaPoly_SHA256";
+const PUBLIC_BYTES: usize = 32;
+/// A cluster key.
+pub const PAYLOAD_BYTES_MAX: usize = 32;
+pub const MESSAGE_BYTES_MAX: usize = PUBLIC_BYTES + PAYLOAD_BYTES_MAX + TAG_BYTES;
+
+/// One of the two messages: a public key and a sealed payload.
+pub type Message = Vec<u8, MESSAGE_BYTES_MAX>;
+pub type Payload = Vec<u8, PAYLOAD_BYTES_MAX>;
+
+/// What both have in the end.
+#[derive(Clone, Debug)]
+pub struct Keys {
+    pub sending: Key,
+    pub receiving: Key,
+    /// The same on both sides, and no secret.
+    pub name: u32,
+}
+
+/// The side that begins, as long as it waits for an answer.
+pub struct Initiator {
+    transcript: Transcript,
+    secret: Key,
+}
+
+impl Initiator {
+    /// `prologue` is what both must see alike; `secret` must be random.
+    pub fn new(cluster: &Key, prologue: &[u8], secret: Key, payload: &[u8]) -> (Self, Message) {
+        let mut transcript = Transcript::new(cluster, prologue);
+        let message = transcript.write(&secret, None, payload);
+        (Self { transcript, secret }, message)
+    }
+
+    /// `None`: the answer is not one to this message, or was changed. The right one may follow.
+    pub fn finish(&self, answer: &[u8]) -> Option<(Keys, Payload)> {
+        let mut transcript = self.transcript.clone();
+        let (_, payload) = transcript.read(answer, Some(&self.secret))?;
+        let (sending, receiving, name) = transcript.split();
+        let keys = Keys {
+            sending,
+            receiving,
+            name,
+        };
+        Some((keys, payload))
+    }
+}
+
+/// The other side has all that it needs at once.
+pub struct Answer {
+    pub keys: Keys,
+    pub message: Message,
+}
+
+/// `None`: the sender has another cluster key, or the message was changed.
+pub fn answer(
+    cluster: &Key,
+    prologue: &[u8],
+    secret: &Key,
+    payload: &[u8],
+    first: &[u8],
+) -> Option<Answer> {
+    let mut transcript = Transcript::new(cluster, prologue);
+    let (public, _) = transcript.read(first, None)?;
+    let message = transcript.write(secret, Some(&public), payload);
+    let (receiving, sending, name) = transcript.split();
+    Some(Answer {
+        keys: Keys {
+            sending,
+            receiving,
+            name,
+        },
+        message,
+    })
+}
+
+/// What was said so far, as the specification's `SymmetricState`.
+#[derive(Clone)]
+struct Transcript {
+    chain: Key,
+    hash: Digest,
+    key: Key,
+}
+
+impl Transcript {
+    fn new(cluster: &Key, prologue: &[u8]) -> Self {
+        let name = sha256(&[PROTOCOL]);
+        let mut transcript = Self {
+            chain: name,
+            hash: name,
+            key: [0; 32],
+        };
+        transcript.add(prologue);
+        let [chain, hash, key] = derive(&transcript.chain, cluster);
+        transcript.add(&hash);
+        Self {
+            chain,
+            key,
+            ..transcript
+        }
+    }
+
+    fn add(&mut self, bytes: &[u8]) {
+        self.hash = sha256(&[&self.hash, bytes]);
+    }
+
+    fn mix(&mut self, secret: &Key) {
+        [self.chain, self.key, _] = derive(&self.chain, secret);
+    }
+
+    /// The tokens `e` and, with the other side's public key, `ee`; then the payload.
+    fn write(&mut self, secret: &Key, theirs: Option<&Key>, payload: &[u8]) -> Message {
+        let public = x25519(*secret, X25519_BASEPOINT_BYTES);
+        self.add(&public);
+        self.mix(&public);
+        if let Some(theirs) = theirs {
+            self.mix(&x25519(*secret, *theirs));
+        }
+        let mut message = Message::new();
+        let mut kept = message.extend_from_slice(&public);
+        kept = kept.and(message.extend_from_slice(payload));
+        let tag = seal(&self.key, 0, &self.hash, &mut message[PUBLIC_BYTES..]);
+        kept = kept.and(message.extend_from_slice(&tag));
+        invariant!(kept.is_ok(), "a payload of {} bytes", payload.len());
+        self.add(&message[PUBLIC_BYTES..]);
+        message
+    }
+
+    /// The same from the other side, whose public key comes first.
+    fn read(&mut self, message: &[u8], secret: Option<&Key>) -> Option<(Key, Payload)> {
+        let (public, sealed) = message.split_first_chunk::<PUBLIC_BYTES>()?;
+        self.add(public);
+        self.mix(public);
+        if let Some(secret) = secret {
+            self.mix(&x25519(*secret, *public));
+        }
+        let mut text = Message::new();
+        text.extend_from_slice(sealed).ok()?;
+        let mut payload = Payload::new();
+        payload
+            .extend_from_slice(open(&self.key, 0, &self.hash, &mut text)?)
+            .ok()?;
+        self.add(sealed);
+        Some((*public, payload))
+    }
+
+    /// Keys of the initiator and of the other side, and the session's name.
+    fn split(&self) -> (Key, Key, u32) {
+        let [first, second, _] = derive(&self.chain, &[]);
+        let [a, b, c, d, ..] = self.hash;
+        (first, second, u32::from_le_bytes([a, b, c, d]))
+    }
+}
+
+/// The specification's `HKDF`, which is that of RFC 5869 without further information.
+fn derive(chain: &Key, secret: &[u8]) -> [Key; 3] {
+    let mut derived = [[0; 32]; 3];
+    let expanded = Hkdf::<Sha256>::new(Some(chain), secret).expand(&[], derived.as_flattened_mut());
+    invariant!(expanded.is_ok(), "96 bytes are more than a hash can give");
+    derived
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rayos_base::digest::parse_hex;
+
+    fn hex(text: &str) -> std::vec::Vec<u8> {
+        let mut bytes = [0; 64];
+        parse_hex(text, &mut bytes).unwrap().to_vec()
+    }
+
+    fn key(text: &str) -> Key {
+        hex(text).try_into().unwrap()
+    }
+
+    /// Published with the Haskell implementation "cacophony", which other ones test with too.
+    #[test]
+    fn both_sides_write_what_the_published_example_has() {
+        let cluster = *b"This is my Austrian perspective!";
+        let prologue = b"John Galt";
+        let secrets = [
+            "893e28b9dc6ca8d611ab664754b8ceb7bac5117349a4439a6b0569da977c464a",
+            "bbdb4cdbd309f1a1f2e1456967fe288cadd6f712d65dc7b7793d5e63da6b375b",
+        ]
+        .map(key);
+        let (initiator, first) =
+            Initiator::new(&cluster, prologue, secrets[0], b"Ludwig von Mises");
+        assert_eq!(
+            first[..],
+            hex(
+                "ca35def5ae56cec33dc2036731ab14896bc4c75dbb07a61f879f8e3afa4c7944\
+                 79b962b8aff8485742ac32f905ba45369e2465fb59e138a93d67a0d1266b6a54"
+            )
+        );
+        let answer = answer(&cluster, prologue, &secrets[1], b"Murray Rothbard", &first).unwrap();
+        assert_eq!(
+            answer.message[..],
+            hex(
+                "95ebc60d2b1fa672c1f46a8aa265ef51bfe38e7ccb39ec5be34069f144808843\
+                 d6062704d5a9c422a8e834423f8c1feada7e8d0d910a1a2cd030fb584221e3"
+            )
+        );
+        let (keys, payload) = initiator.finish(&answer.message).unwrap();
+        assert_eq!(payload[..], *b"Murray Rothbard");
+        assert_eq!(keys.name, u32::from_le_bytes([0xf4, 0xd0, 0x3d, 0xc3]));
+        assert_eq!(keys.sending, answer.keys.receiving);
+        let mut text = *b"F. A. Hayek";
+        let tag = seal(&keys.sending, 0, &[], &mut text);
+        assert_eq!(
+            [&text[..], &tag].concat(),
+            hex("e632c3763d7669067383433197a3baddf146e9e70ad4b4e9e59e0f")
+        );
+        let mut text = *b"Carl Menger";
+        let tag = seal(&answer.keys.sending, 0, &[], &mut text);
+        assert_eq!(
+            [&text[..], &tag].concat(),
+            hex("64c6bee32ea91c8474bb4c21d7a700109ad45af77b29764ba5eb1e")
+        );
+    }
+
+    #[test]
+    fn another_key_or_prologue_and_a_changed_or_short_message_are_refused() {
+        let (initiator, first) = Initiator::new(&[1; 32], b"a", [2; 32], b"x");
+        let answers = |cluster: u8, prologue, first: &[u8]| {
+            answer(&[cluster; 32], prologue, &[3; 32], b"y", first)
+        };
+        let good = answers(1, b"a", &first).unwrap();
+        assert!(answers(9, b"a", &first).is_none() && answers(1, b"b", &first).is_none());
+        for length in 0..first.len() {
+            assert!(answers(1, b"a", &first[..length]).is_none());
+            assert!(initiator.finish(&good.message[..length]).is_none());
+        }
+        for index in 0..first.len() {
+            let mut changed = good.message.clone();
+            changed[index] ^= 1;
+            assert!(initiator.finish(&changed).is_none());
+        }
+        assert!(initiator.finish(&good.message).is_some());
+    }
+}

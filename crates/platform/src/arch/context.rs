@@ -1,0 +1,203 @@
+//! Context switches between threads.
+//!
+//! Invariants: a context is resumed by one core at a time, and only after the core that
+//! left it has switched to another stack. Every switch checks both.
+
+use super::core_local;
+use super::vector_registers::Saved;
+use core::arch::naked_asm;
+use core::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering::*};
+
+/// The entry point of a thread; it never returns.
+pub type Entry = extern "C" fn(argument: usize) -> !;
+
+const EMPTY: u8 = 0;
+const SAVED: u8 = 1;
+const RUNNING: u8 = 2;
+
+pub struct Context {
+    stack_pointer: AtomicU64,
+    state: AtomicU8,
+    /// Does it run compiled programs? They use vector registers, and pages that other cores unmap.
+    runs_programs: AtomicBool,
+}
+
+impl Context {
+    pub const fn new() -> Self {
+        Self {
+            stack_pointer: AtomicU64::new(0),
+            state: AtomicU8::new(EMPTY),
+            runs_programs: AtomicBool::new(false),
+        }
+    }
+
+    /// Has every switch keep what compiled programs need, too; for the running code.
+    pub fn run_programs(&self) {
+        self.runs_programs.store(true, Relaxed);
+    }
+
+    /// Makes this the context of the running code.
+    pub fn adopt_current(&self) {
+        self.state.store(RUNNING, Release);
+    }
+
+    /// Prepares a stack on which the first switch starts `entry`.
+    pub fn prepare(&self, stack_top: u64, entry: Entry, argument: usize) {
+        invariant!(
+            self.state.load(Acquire) != RUNNING,
+            "a running context cannot be prepared"
+        );
+        // r15, r14, r13, r12, rbx, rbp, return address, and an end for backtraces.
+        let frame: [u64; 8] = [
+            0,
+            0,
+            argument as u64,
+            entry as *const () as u64,
+            0,
+            0,
+            start as *const () as u64,
+            0,
+        ];
+        let bottom = (stack_top & !15) - size_of_val(&frame) as u64;
+        // SAFETY: the caller owns the stack, which is mapped and larger than this.
+        unsafe { (bottom as *mut [u64; 8]).write(frame) };
+        self.stack_pointer.store(bottom, Relaxed);
+        self.runs_programs.store(false, Relaxed);
+        self.state.store(SAVED, Release);
+    }
+
+    /// Is the context saved, and its stack no longer in use?
+    pub fn is_saved(&self) -> bool {
+        self.state.load(Acquire) == SAVED
+    }
+
+    /// The saved stack pointer, for backtraces of waiting threads.
+    pub fn saved_stack_pointer(&self) -> u64 {
+        self.stack_pointer.load(Relaxed)
+    }
+}
+
+impl Default for Context {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
+/// Switches from `from`, which is running, to `to`; returns when something switches back.
+/// Interrupts must be off.
+pub fn switch(from: &'static Context, to: &'static Context) {
+    // A thread that begins finds zero.
+    let word = core_local::swap_thread_word(0);
+    let runs_programs = from.runs_programs.load(Relaxed);
+    let mut vectors = Saved::empty();
+    if runs_programs {
+        vectors.save();
+        super::fiber::clear_breakpoint();
+    }
+    swap(from, to);
+    core_local::swap_thread_word(word);
+    if runs_programs {
+        // SAFETY: they were saved above.
+        unsafe { vectors.restore() };
+        // This core may be another one, or have missed that a page was unmapped.
+        x86_64::instructions::tlb::flush_all();
+    }
+}
+
+/// Switches only the stack. Both contexts must stay where they are until something switches back.
+#[inline(always)]
+pub(super) fn swap(from: &Context, to: &Context) {
+    invariant!(
+        !x86_64::instructions::interrupts::are_enabled(),
+        "a switch of threads with interrupts on"
+    );
+    let is_ours = to
+        .state
+        .compare_exchange(SAVED, RUNNING, AcqRel, Acquire)
+        .is_ok();
+    invariant!(is_ours, "a thread was to be resumed that is not saved");
+    // SAFETY: `to` was saved by `swap_stacks` or laid out by `prepare`, and the
+    // exchange above made this core its only user; `from` runs here.
+    unsafe {
+        swap_stacks(
+            from.stack_pointer.as_ptr(),
+            to.stack_pointer.load(Relaxed),
+            from.state.as_ptr(),
+        )
+    };
+}
+
+/// The state of `from` becomes SAVED only when its stack is no longer used.
+///
+/// # Safety
+///
+/// `to` was laid by this function or by `prepare`, no other core resumes it, and
+/// interrupts are off.
+#[unsafe(naked)]
+unsafe extern "C" fn swap_stacks(from_pointer: *mut u64, to: u64, from_state: *mut u8) {
+    naked_asm!(
+        "push rbp",
+        "push rbx",
+        "push r12",
+        "push r13",
+        "push r14",
+        "push r15",
+        "mov [rdi], rsp",
+        "mov rsp, rsi",
+        "mov byte ptr [rdx], {saved}",
+        "pop r15",
+        "pop r14",
+        "pop r13",
+        "pop r12",
+        "pop rbx",
+        "pop rbp",
+        "ret",
+        saved = const SAVED,
+    );
+}
+
+/// Begins a thread: `prepare` has left its entry in `r12`, its argument in `r13`. The stack is aligned as calls want it.
+///
+/// # Safety
+///
+/// Reached by the return of `swap_stacks` or `abandon_for` only.
+#[unsafe(naked)]
+unsafe extern "C" fn start() -> ! {
+    naked_asm!(
+        "xor ebp, ebp",
+        "mov rdi, r13",
+        "sub rsp, 8",
+        "sti",
+        "call r12",
+        "ud2"
+    );
+}
+
+/// Continues at `entry` on another stack and abandons the current one.
+pub fn continue_on(stack_top: u64, entry: Entry, argument: usize) -> ! {
+    let context = Context::new();
+    context.prepare(stack_top, entry, argument);
+    x86_64::instructions::interrupts::disable();
+    // SAFETY: `prepare` has laid the frame that is taken up here; nothing of the
+    // present stack is used again. Interrupts come on with `start`.
+    unsafe { abandon_for(context.stack_pointer.load(Relaxed)) }
+}
+
+/// As `swap_stacks`, with nothing to come back to.
+///
+/// # Safety
+///
+/// `to` was laid by `prepare`; nothing on the present stack is used again.
+#[unsafe(naked)]
+unsafe extern "C" fn abandon_for(to: u64) -> ! {
+    naked_asm!(
+        "mov rsp, rdi",
+        "pop r15",
+        "pop r14",
+        "pop r13",
+        "pop r12",
+        "pop rbx",
+        "pop rbp",
+        "ret",
+    );
+}

@@ -1,0 +1,112 @@
+//! Per-core data, accessed through the GS base.
+
+use core::arch::asm;
+use core::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering::*};
+use rayos_base::limits::CORES_MAX;
+use x86_64::VirtAddr;
+use x86_64::registers::model_specific::GsBase;
+
+/// The data of one core. The first two fields are read as `gs:[0]` and `gs:[8]`.
+#[repr(C)]
+pub struct CoreLocal {
+    index: AtomicUsize,
+    /// A word that every thread has of its own: switches keep it.
+    thread_word: AtomicUsize,
+    pub apic_id: AtomicU32,
+    pub is_online: AtomicBool,
+    pub interrupts: AtomicU64,
+    /// The number of nested interrupt handlers.
+    pub interrupt_depth: AtomicUsize,
+    /// The exception that a self-test expects: vector + 1.
+    pub expected_exception: AtomicU64,
+    /// Where that test continues.
+    pub resume_at: AtomicU64,
+    /// The error code of the expected exception.
+    pub seen_error: AtomicU64,
+    /// The instruction at which a panic on another core has stopped this one.
+    pub stopped_at: AtomicU64,
+    pub stopped_frame: AtomicU64,
+    /// Locks of the engine for programs that this core holds, and whether interrupts were on before the first.
+    pub locks: AtomicUsize,
+    pub had_interrupts: AtomicBool,
+    /// Is a breakpoint set that preempts a program?
+    pub has_breakpoint: AtomicBool,
+}
+
+impl CoreLocal {
+    const fn new() -> Self {
+        Self {
+            index: AtomicUsize::new(0),
+            thread_word: AtomicUsize::new(0),
+            apic_id: AtomicU32::new(0),
+            is_online: AtomicBool::new(false),
+            interrupts: AtomicU64::new(0),
+            interrupt_depth: AtomicUsize::new(0),
+            expected_exception: AtomicU64::new(0),
+            resume_at: AtomicU64::new(0),
+            seen_error: AtomicU64::new(0),
+            stopped_at: AtomicU64::new(0),
+            stopped_frame: AtomicU64::new(0),
+            locks: AtomicUsize::new(0),
+            had_interrupts: AtomicBool::new(false),
+            has_breakpoint: AtomicBool::new(false),
+        }
+    }
+
+    pub fn has_thread_word(&self) -> bool {
+        self.thread_word.load(Relaxed) != 0
+    }
+}
+
+static CORES: [CoreLocal; CORES_MAX] = [const { CoreLocal::new() }; CORES_MAX];
+
+/// Sets up the data of the running core; must be the first thing it does.
+pub fn install(index: usize) {
+    let cells = &CORES[index];
+    cells.index.store(index, Relaxed);
+    GsBase::write(VirtAddr::from_ptr(cells));
+}
+
+/// The index of the running core. Unless interrupts are off, the thread may have moved by
+/// the time the caller uses it.
+#[inline]
+pub fn index() -> usize {
+    let index: usize;
+    // SAFETY: every core installs its cells before it runs anything else, and
+    // `index` is the first of them.
+    unsafe { asm!("mov {}, gs:[0]", out(reg) index, options(nostack, readonly, preserves_flags)) };
+    index
+}
+
+/// The running thread's own word. One instruction, so that the thread cannot move meanwhile.
+pub fn thread_word() -> usize {
+    let word: usize;
+    // SAFETY: as for `index`.
+    unsafe { asm!("mov {}, gs:[8]", out(reg) word, options(nostack, readonly, preserves_flags)) };
+    word
+}
+
+/// Sets the running thread's own word; answers the old one.
+#[inline]
+pub(super) fn swap_thread_word(mut word: usize) -> usize {
+    // SAFETY: as for `index`; the cell is this core's, and atomic.
+    unsafe { asm!("xchg {}, gs:[8]", inout(reg) word, options(nostack, preserves_flags)) };
+    word
+}
+
+#[inline]
+pub fn current() -> &'static CoreLocal {
+    &CORES[index()]
+}
+
+pub fn of(index: usize) -> Option<&'static CoreLocal> {
+    CORES.get(index)
+}
+
+/// The cores that are online.
+pub fn online() -> impl Iterator<Item = (usize, &'static CoreLocal)> {
+    CORES
+        .iter()
+        .enumerate()
+        .filter(|(_, cells)| cells.is_online.load(Acquire))
+}

@@ -1,0 +1,44 @@
+//! Reads the machine-check banks and the thermal sensor of the running core.
+
+use raw_cpuid::CpuId;
+use rayos_base::sensors::{Sensors, corrected_errors, heat_margin};
+use x86_64::registers::model_specific::Msr;
+
+const MACHINE_CHECK_CAPABILITIES: u32 = 0x179;
+const FIRST_BANK_STATUS: u32 = 0x401;
+/// The architectural addresses end behind so many banks.
+const BANKS_MAX: u32 = 32;
+const THERMAL_STATUS: u32 = 0x19c;
+
+/// Clears the corrected errors that it has counted.
+pub fn read() -> Sensors {
+    let cpuid = CpuId::new();
+    let has_banks = cpuid.get_feature_info().is_some_and(|it| it.has_mca());
+    let has_thermometer = cpuid
+        .get_thermal_power_info()
+        .is_some_and(|it| it.has_dts());
+    // SAFETY: CPUID offers the register, and reading it changes nothing.
+    let thermal = has_thermometer.then(|| unsafe { Msr::new(THERMAL_STATUS).read() });
+    // SAFETY: the same.
+    let capabilities = has_banks.then(|| unsafe { Msr::new(MACHINE_CHECK_CAPABILITIES).read() });
+    Sensors {
+        corrected_errors: capabilities.and_then(take_errors),
+        heat_margin: thermal.and_then(heat_margin),
+    }
+}
+
+fn take_errors(capabilities: u64) -> Option<u64> {
+    let banks = u32::from(capabilities as u8).min(BANKS_MAX);
+    let has_counters = capabilities & 1 << 10 != 0;
+    let errors = (0..banks).map(|bank| {
+        let mut status = Msr::new(FIRST_BANK_STATUS + 4 * bank);
+        // SAFETY: the capabilities say that the bank exists.
+        let errors = corrected_errors(unsafe { status.read() }, has_counters);
+        if errors > 0 {
+            // SAFETY: 0 is the one value that software may write; it frees the bank for the next error.
+            unsafe { status.write(0) };
+        }
+        errors
+    });
+    (banks > 0).then(|| errors.sum())
+}

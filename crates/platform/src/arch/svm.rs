@@ -1,0 +1,397 @@
+//! AMD-V: runs the processor of a virtual machine until it has to stop.
+//!
+//! Invariants: a guest reaches the memory that it was given, and nothing else; what is not switched by the processor is
+//! switched here, so a thread may run a guest wherever any other code runs.
+
+mod switch;
+
+use super::{clock, core_local, vector_registers};
+use alloc::boxed::Box;
+use alloc::vec::Vec;
+use core::arch::asm;
+use core::arch::x86_64::__cpuid_count;
+use core::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use rayos_base::buffer::Buffer;
+use rayos_base::limits::CORES_MAX;
+use rayos_base::virtual_processor::{Doorbell, Event, Exit, PortAccess, RAX, RSP, State, Ticks};
+use x86_64::instructions::interrupts::without_interrupts;
+use x86_64::registers::control::{Cr0Flags, Cr4Flags};
+use x86_64::registers::debug::{DebugAddressRegister, Dr0, Dr1, Dr2, Dr3};
+use x86_64::registers::model_specific::{Efer, EferFlags, Msr};
+
+const PAGE: usize = 4096;
+/// Pages that the processor and this file need: control block, host state twice, port map, register map.
+const CONTROL: usize = 0;
+const HOST: usize = PAGE;
+const HOST_SAVED: usize = 2 * PAGE;
+const PORTS: usize = 3 * PAGE;
+const REGISTERS: usize = 6 * PAGE;
+pub const OWN_BYTES: usize = 8 * PAGE;
+
+/// Where things are in the control block (AMD64 APM 2, appendix B).
+const EXCEPTIONS: usize = 0x08;
+const MORE_STOPS: usize = 0x10;
+const PAUSE_FILTER: usize = 0x38;
+const PORT_MAP: usize = 0x40;
+const REGISTER_MAP: usize = 0x48;
+const TIME_OFFSET: usize = 0x50;
+const ADDRESS_SPACE: usize = 0x58;
+const INTERRUPTS: usize = 0x60;
+const SHADOW: usize = 0x68;
+const EXIT: usize = 0x70;
+const EXIT_DETAIL: usize = 0x78;
+const EXIT_ADDRESS: usize = 0x80;
+const UNDELIVERED: usize = 0x88;
+const NESTED: usize = 0x90;
+const EVENT: usize = 0xa8;
+const NESTED_TABLES: usize = 0xb0;
+const SEGMENTS: usize = 0x400;
+const FEATURES: usize = 0x4d0;
+const CR4: usize = 0x548;
+const CR3: usize = 0x550;
+const CR0: usize = 0x558;
+const DR7: usize = 0x560;
+const DR6: usize = 0x568;
+const FLAGS: usize = 0x570;
+const IP: usize = 0x578;
+const STACK: usize = 0x5d8;
+const ACCUMULATOR: usize = 0x5f8;
+const PAGE_ATTRIBUTES: usize = 0x668;
+const SAVED_END: usize = 0x670;
+
+/// The delivery of these faults can cause them again for ever, and no interrupt would end that.
+const DEBUG: u64 = 1;
+const ALIGNMENT: u64 = 17;
+/// Interrupts, non-maskable ones, SMI, INIT, the opening for interrupts, RDPMC, CPUID, INVD, PAUSE, HLT, INVLPGA, ports,
+/// registers, shutdown.
+const STOPS_WANTED: u64 = 0x1f | 1 << 15 | 1 << 18 | 0b111 << 22 | 0b111 << 26 | 1 << 31;
+/// All that belongs to AMD-V, SKINIT, WBINVD, MONITOR, MWAIT and XSETBV, which is not switched.
+const MORE_STOPS_WANTED: u64 = 0x7f | 0b1_1111 << 9;
+/// Processors with a filter stop after 3,000 PAUSEs that are at most 128 cycles apart, as under KVM.
+const PAUSES: u64 = 3000 << 48 | 128 << 32;
+const MASKS_HOST_INTERRUPTS: u64 = 1 << 24;
+const WANTS_OPENING: u64 = 1 << 8 | 1 << 20;
+const SVM_ON: u64 = 1 << 12;
+const INTERRUPTS_ON: u64 = 1 << 9;
+const VALID: u64 = 1 << 31;
+const FAULT: u64 = VALID | 3 << 8;
+const WITH_CODE: u64 = 1 << 11;
+
+const HOST_STATE_AREA: u32 = 0xc001_0117;
+/// Registers that a guest may use without asking: they are switched. The first of a run, and how many.
+const FREE_REGISTERS: [(u32, u32); 3] = [(0x174, 3), (0xc000_0081, 4), (0xc000_0100, 3)];
+
+/// Which guest has run on a core last, by its number: what the core remembers of page tables is that one's.
+static LAST: [AtomicU64; CORES_MAX] = [const { AtomicU64::new(0) }; CORES_MAX];
+static NEXT_NUMBER: AtomicU64 = AtomicU64::new(1);
+
+#[repr(align(16))]
+struct Vectors([u8; 512]);
+
+pub struct Processor {
+    /// Never given twice, as the pages are.
+    number: u64,
+    own: Buffer,
+    /// Where it ran last.
+    core: usize,
+    /// DR0 to DR3.
+    breakpoints: [u64; 4],
+    pub state: State,
+    /// Registers of floating point and vectors, which the kernel does not use itself.
+    vectors: Box<Vectors>,
+}
+
+/// Why no virtual machine can run here.
+pub fn obstacle() -> Option<&'static str> {
+    const NEEDED: &str =
+        "this processor has no AMD-V with nested paging, which virtual machines need";
+    let extended = __cpuid_count(0x8000_0000, 0).eax >= 0x8000_000a;
+    let has_svm = extended && __cpuid_count(0x8000_0001, 0).ecx & 1 << 2 != 0;
+    let has_nested_paging = has_svm && __cpuid_count(0x8000_000a, 0).edx & 1 != 0;
+    (!has_nested_paging).then_some(NEEDED)
+}
+
+impl Processor {
+    /// `own` has `OWN_BYTES`. The nested page tables at `tables` must last as long as the processor.
+    pub fn new(own: Buffer, tables: u64) -> Self {
+        let mut vectors = Box::new(Vectors([0; 512]));
+        vectors.0[..2].copy_from_slice(&0x37f_u16.to_le_bytes());
+        vectors.0[24..28].copy_from_slice(&0x1f80_u32.to_le_bytes());
+        let state = State {
+            page_attributes: 0x0007_0406_0007_0406,
+            ..State::default()
+        };
+        let mut processor = Self {
+            number: NEXT_NUMBER.fetch_add(1, Relaxed),
+            own,
+            core: 0,
+            breakpoints: [0; 4],
+            state,
+            vectors,
+        };
+        processor.lay_out(tables);
+        processor
+    }
+
+    /// It cannot run any more.
+    pub fn take_buffer(&mut self) -> Buffer {
+        core::mem::replace(&mut self.own, Buffer::new(&mut [], 0))
+    }
+
+    fn own_address(&self, offset: usize) -> u64 {
+        self.own.device_address() + offset as u64
+    }
+
+    fn set(&mut self, offset: usize, value: u64) {
+        self.own.bytes_mut()[offset..offset + 8].copy_from_slice(&value.to_le_bytes());
+    }
+
+    fn get(&self, offset: usize) -> u64 {
+        let mut bytes = [0; 8];
+        bytes.copy_from_slice(&self.own.bytes()[offset..offset + 8]);
+        u64::from_le_bytes(bytes)
+    }
+
+    /// A processor in 64-bit mode, with flat segments and paging on.
+    fn lay_out(&mut self, tables: u64) {
+        self.own.bytes_mut().fill(0);
+        self.own.bytes_mut()[PORTS..OWN_BYTES].fill(0xff);
+        for (first, count) in FREE_REGISTERS {
+            for register in first..first + count {
+                // Two bits each; those from C000_0000 on have a map of their own.
+                let number = (register & 0x1fff) as usize;
+                let map = REGISTERS + if register >= 0xc000_0000 { 0x800 } else { 0 };
+                self.own.bytes_mut()[map + number / 4] &= !(0b11 << (number % 4 * 2));
+            }
+        }
+        self.set(EXCEPTIONS, STOPS_WANTED << 32 | 1 << DEBUG | 1 << ALIGNMENT);
+        self.set(MORE_STOPS, MORE_STOPS_WANTED);
+        self.set(PAUSE_FILTER, PAUSES);
+        self.set(PORT_MAP, self.own_address(PORTS));
+        self.set(REGISTER_MAP, self.own_address(REGISTERS));
+        self.set(NESTED, 1);
+        self.set(NESTED_TABLES, tables);
+        self.reset(
+            0xffff_ffff << 32 | 0xa9b << 16 | 0x10,
+            0xffff_ffff << 32 | 0xc93 << 16 | 0x18,
+        );
+        let mode = Cr0Flags::PAGING | Cr0Flags::PROTECTED_MODE_ENABLE | Cr0Flags::EXTENSION_TYPE;
+        self.set(CR0, mode.bits());
+        self.set(CR4, Cr4Flags::PHYSICAL_ADDRESS_EXTENSION.bits());
+        let features = EferFlags::LONG_MODE_ENABLE | EferFlags::LONG_MODE_ACTIVE;
+        self.state.features = features.bits();
+    }
+
+    /// A segment is its limit, attributes and selector.
+    fn reset(&mut self, code: u64, data: u64) {
+        self.own.bytes_mut()[SEGMENTS..SAVED_END].fill(0);
+        let (table, task) = (0xffff << 32 | 0x82 << 16, 0xffff << 32 | 0x8b << 16);
+        // ES, CS, SS, DS, FS, GS, GDTR, LDTR, IDTR, TR.
+        let segments = [data, code, data, data, data, data, 0, table, 0, task];
+        for (index, segment) in segments.into_iter().enumerate() {
+            self.set(SEGMENTS + 16 * index, segment);
+        }
+        self.set(CR0, Cr0Flags::EXTENSION_TYPE.bits());
+        self.set(DR6, 0xffff_0ff0);
+        self.set(DR7, 0x400);
+        self.set(FLAGS, 2);
+        self.set(UNDELIVERED, 0);
+        self.number = NEXT_NUMBER.fetch_add(1, Relaxed);
+    }
+
+    pub fn start_at(&mut self, page: u8) {
+        const CODE_BASE: usize = SEGMENTS + 24;
+        let page = u64::from(page);
+        self.reset(
+            0xffff << 32 | 0x9b << 16 | page << 8,
+            0xffff << 32 | 0x93 << 16,
+        );
+        self.set(CODE_BASE, page << 12);
+        self.state = State {
+            page_attributes: self.state.page_attributes,
+            time_offset: self.state.time_offset,
+            ..State::default()
+        };
+    }
+
+    pub fn save(&self) -> Vec<u8> {
+        let [a, b, c, d] = self.breakpoints;
+        let words = [self.get(UNDELIVERED), self.get(SHADOW), a, b, c, d].map(u64::to_le_bytes);
+        [
+            &self.vectors.0,
+            &self.own.bytes()[SEGMENTS..SAVED_END],
+            words.as_flattened(),
+        ]
+        .concat()
+    }
+
+    /// Takes only the guest's own registers; the processor refuses to run invalid ones.
+    pub fn restore(&mut self, saved: &[u8]) -> Option<()> {
+        let (vectors, rest) = saved.split_first_chunk()?;
+        let (area, words) = rest.split_at_checked(SAVED_END - SEGMENTS)?;
+        let words: [[u8; 8]; 6] = words.as_chunks().0.try_into().ok()?;
+        let [undelivered, shadow, breakpoints @ ..] = words.map(u64::from_le_bytes);
+        self.vectors.0 = *vectors;
+        // Loading reserved bits of MXCSR would be a fault of the kernel.
+        self.vectors.0[26..28].fill(0);
+        self.own.bytes_mut()[SEGMENTS..SAVED_END].copy_from_slice(area);
+        self.set(UNDELIVERED, undelivered);
+        self.set(SHADOW, shadow & 1);
+        self.breakpoints = breakpoints;
+        Some(())
+    }
+
+    /// Is it right behind STI? Then `run` does not stop at the opening for interrupts: QEMU 7 would report that one
+    /// instruction early, and a guest would take its interrupt before HLT and sleep.
+    pub fn is_shadowed(&self) -> bool {
+        self.get(SHADOW) & 1 != 0
+    }
+
+    /// Runs until the guest, the bell or an interrupt of this core stops it.
+    pub fn run(&mut self, bell: &Doorbell) -> Exit {
+        let (state, is_shadowed) = (self.state, self.is_shadowed());
+        self.set(TIME_OFFSET, state.time_offset);
+        self.set(ACCUMULATOR, state.general[RAX]);
+        self.set(STACK, state.general[RSP]);
+        self.set(IP, state.ip);
+        self.set(CR3, state.page_tables);
+        self.set(FEATURES, state.features | SVM_ON);
+        self.set(PAGE_ATTRIBUTES, state.page_attributes);
+        let opening = if state.wants_opening && !is_shadowed {
+            WANTS_OPENING
+        } else {
+            0
+        };
+        self.set(INTERRUPTS, MASKS_HOST_INTERRUPTS | opening);
+        // What was on its way to the guest when it stopped comes before all else.
+        let undelivered = self.get(UNDELIVERED);
+        let event = match state.event {
+            _ if undelivered & VALID != 0 => undelivered,
+            Some(Event::Interrupt(vector)) => VALID | u64::from(vector),
+            Some(Event::InvalidOpcode) => FAULT | 6,
+            Some(Event::NonMaskable) => VALID | 2 << 8 | 2,
+            Some(Event::Protection) => FAULT | WITH_CODE | 13,
+            None => 0,
+        };
+        self.set(EVENT, event);
+        if !without_interrupts(|| {
+            bell.maybe_enter(core_local::index(), |is_stale| self.enter(is_stale))
+        }) {
+            return Exit::Paused;
+        }
+        if is_shadowed && self.get(IP) == state.ip {
+            self.set(SHADOW, 1);
+        }
+        if undelivered & VALID == 0 {
+            self.state.event = None;
+        }
+        self.leave()
+    }
+
+    /// Interrupts are off.
+    fn enter(&mut self, is_stale: bool) {
+        let control = self.own_address(CONTROL);
+        let core = core_local::index();
+        let has_moved = core::mem::replace(&mut self.core, core) != core;
+        let is_another = LAST[core].swap(self.number, Relaxed) != self.number || has_moved;
+        self.set(ADDRESS_SPACE, 1 | u64::from(is_another || is_stale) << 32);
+        let [a, b, c, d] = self.breakpoints;
+        Dr0::write(a);
+        Dr1::write(b);
+        Dr2::write(c);
+        Dr3::write(d);
+        let vectors = self.vectors.0.as_mut_ptr();
+        // SAFETY: AMD-V is there, as `obstacle` says. The control block lets the guest reach its own memory only,
+        // and the processor's pages belong to `self`. `enter` restores all that it changes but the
+        // vector registers, which the kernel does not use; how they compute is set back for compiled programs.
+        unsafe {
+            Efer::update(|flags| flags.insert(EferFlags::SECURE_VIRTUAL_MACHINE_ENABLE));
+            Msr::new(HOST_STATE_AREA).write(self.own_address(HOST_SAVED));
+            asm!("fxrstor64 [{}]", in(reg) vectors, options(nostack));
+            switch::enter(&mut self.state.general, control, self.own_address(HOST));
+            asm!("fxsave64 [{}]", in(reg) vectors, options(nostack));
+            vector_registers::set_usual_control();
+        }
+        self.breakpoints = [Dr0::read(), Dr1::read(), Dr2::read(), Dr3::read()];
+    }
+
+    /// Takes over what the guest has left, and says why it has stopped.
+    fn leave(&mut self) -> Exit {
+        const INTERRUPT: u64 = 0x60;
+        const SMI_INIT: [u64; 3] = [0x61, 0x62, 0x63];
+        const OPENING: u64 = 0x64;
+        const FORBIDDEN: [u64; 12] = [
+            0x6f, 0x7a, 0x80, 0x82, 0x83, 0x84, 0x85, 0x86, 0x8a, 0x8b, 0x8c, 0x8d,
+        ];
+        let (code, detail) = (self.get(EXIT) as u32 as u64, self.get(EXIT_DETAIL));
+        let address = self.get(EXIT_ADDRESS);
+        let (ip, flags) = (self.get(IP), self.get(FLAGS));
+        self.state.general[RAX] = self.get(ACCUMULATOR);
+        self.state.general[RSP] = self.get(STACK);
+        self.state.page_tables = self.get(CR3);
+        self.state.features = self.get(FEATURES) & !SVM_ON;
+        self.state.page_attributes = self.get(PAGE_ATTRIBUTES);
+        // INT, INT3 and INTO are executed again instead.
+        if matches!(self.get(UNDELIVERED) & 0x7ff, 0x303 | 0x304 | 0x400..=0x4ff) {
+            self.set(UNDELIVERED, 0);
+        }
+        let (exit, length) = match code {
+            INTERRUPT => (Exit::Paused, 0),
+            code if SMI_INIT.contains(&code) => (Exit::Paused, 0),
+            OPENING => (Exit::Open, 0),
+            0x41 => (self.reflect(DEBUG), 0),
+            0x51 => (self.reflect(WITH_CODE | ALIGNMENT), 0),
+            // INVD and WBINVD: the caches belong to the node.
+            0x76 | 0x89 => (Exit::Paused, 2),
+            0x77 => (Exit::Spins, 2),
+            0x72 => (Exit::Identify, 2),
+            0x78 => (Exit::Halted, 1),
+            0x7b => {
+                let access = PortAccess {
+                    port: (detail >> 16) as u16,
+                    bytes: (detail >> 4) as u8 & 0b111,
+                    is_read: detail & 1 != 0,
+                    is_string: detail & 1 << 2 != 0,
+                };
+                (Exit::Port(access), address.wrapping_sub(ip))
+            }
+            0x7c if detail == 0 => (Exit::ReadRegister, 2),
+            0x7c => (Exit::WriteRegister, 2),
+            0x7f => (Exit::Shutdown, 0),
+            0x81 => (Exit::Call, 3),
+            0x400 => (Exit::Memory { address }, 0),
+            code if FORBIDDEN.contains(&code) => {
+                self.state.event = Some(Event::InvalidOpcode);
+                (Exit::Fault, 0)
+            }
+            code => (Exit::Unexpected(code), 0),
+        };
+        self.state.ip = ip.wrapping_add(length);
+        // For one instruction after some others there are no interrupts; one that was done here was that one.
+        if length > 0 {
+            self.set(SHADOW, 0);
+        }
+        let is_busy = self.get(UNDELIVERED) & VALID != 0 || self.is_shadowed();
+        self.state.is_open = flags & INTERRUPTS_ON != 0 && !is_busy;
+        exit
+    }
+
+    /// Hands an intercepted fault back to the guest.
+    fn reflect(&mut self, fault: u64) -> Exit {
+        self.set(UNDELIVERED, FAULT | fault);
+        Exit::Fault
+    }
+}
+
+pub fn identify(leaf: u32, subleaf: u32) -> [u32; 4] {
+    let said = __cpuid_count(leaf, subleaf);
+    [said.eax, said.ebx, said.ecx, said.edx]
+}
+
+pub fn time() -> Ticks {
+    Ticks {
+        now: clock::now(),
+        count: clock::ticks(),
+        hz: clock::hz(),
+    }
+}

@@ -1,0 +1,93 @@
+//! Keeps compressed bytes in chains of chunks, within single frames.
+//!
+//! Most chunks have the same size, so any page can use the room that another one has left. Each chunk but the last
+//! begins with the address of the next one.
+
+use super::PAGE_BYTES;
+use crate::memory::allocators::slab::{Class, Pool};
+use crate::memory::control::PoolView;
+use crate::memory::guest::page::source;
+use rayos_base::sync::IrqLock;
+
+/// Each fills a slab almost without a rest.
+const SIZES: [usize; 9] = [8, 56, 112, 168, 224, 288, 336, 400, 504];
+const LINK_BYTES: usize = 8;
+const LINKED_BYTES: usize = SIZES[SIZES.len() - 1] - LINK_BYTES;
+
+static POOLS: IrqLock<Option<[Pool; SIZES.len()]>> = IrqLock::new(None);
+
+fn with_pool<R>(index: usize, body: impl FnOnce(&mut Pool) -> R) -> R {
+    let new = || {
+        SIZES.map(|object_bytes| {
+            Pool::new(Class {
+                object_bytes,
+                slab_bytes: PAGE_BYTES,
+            })
+        })
+    };
+    POOLS.with(|pools| body(&mut pools.get_or_insert_with(new)[index]))
+}
+
+pub fn pools() -> impl Iterator<Item = PoolView> {
+    (0..SIZES.len()).map(|index| with_pool(index, |pool| PoolView::of("compress", pool)))
+}
+
+/// The first chunk for so many bytes: its pool, and the offset and number of its bytes.
+fn chunk_for(rest: usize) -> (usize, usize, usize) {
+    match rest > LINKED_BYTES {
+        true => (SIZES.len() - 1, LINK_BYTES, LINKED_BYTES),
+        false => (SIZES.partition_point(|size| *size < rest), 0, rest),
+    }
+}
+
+/// Returns the first chunk. It works backwards, so that there is a whole chain at every step.
+pub fn write(bytes: &[u8]) -> Option<usize> {
+    let (mut first, mut length) = (0, 0);
+    for part in bytes.chunks(LINKED_BYTES).rev() {
+        let (pool, offset, _) = chunk_for(length + part.len());
+        // SAFETY: a slab is a new frame, and the chunk has room for the link and the part.
+        unsafe {
+            let Some(chunk) = with_pool(pool, |pool| pool.take(source::take_slab)) else {
+                free(first, length);
+                return None;
+            };
+            *(chunk as *mut usize) = first;
+            ((chunk + offset) as *mut u8).copy_from_nonoverlapping(part.as_ptr(), part.len());
+            (first, length) = (chunk, length + part.len());
+        }
+    }
+    Some(first)
+}
+
+/// # Safety
+///
+/// The chain must come from `write` with as many bytes.
+pub unsafe fn read(mut chunk: usize, mut into: &mut [u8]) {
+    while !into.is_empty() {
+        let (_, offset, count) = chunk_for(into.len());
+        // SAFETY: by the contract; every chunk has at least a word.
+        unsafe {
+            ((chunk + offset) as *const u8).copy_to_nonoverlapping(into.as_mut_ptr(), count);
+            chunk = *(chunk as *const usize);
+        }
+        into = &mut into[count..];
+    }
+}
+
+/// # Safety
+///
+/// As for `read`, and the caller gives the chain up.
+pub unsafe fn free(mut chunk: usize, mut length: usize) {
+    while length > 0 {
+        let (pool, _, count) = chunk_for(length);
+        // SAFETY: by the contract.
+        let (next, empty) = unsafe {
+            (
+                *(chunk as *const usize),
+                with_pool(pool, |pool| pool.put(chunk)),
+            )
+        };
+        empty.into_iter().for_each(source::free_slab);
+        (chunk, length) = (next, length - count);
+    }
+}

@@ -1,0 +1,98 @@
+//! Chooses how a page is encoded.
+
+use super::{PAGE_BYTES, PageBytes};
+use alloc::boxed::Box;
+use lz4_flex::block as lz4;
+use miniz_oxide::deflate::core as deflate;
+use miniz_oxide::inflate::decompress_slice_iter_to_slice as inflate;
+use rayos_base::memory_settings::CompressionLevel;
+
+const DEFLATE_LEVEL: u8 = 4;
+
+#[derive(Clone, Copy)]
+pub enum Kind {
+    Zero,
+    SameFilled,
+    Lz4,
+    Deflate,
+}
+
+impl Kind {
+    pub const ALL: [Self; 4] = [Self::Zero, Self::SameFilled, Self::Lz4, Self::Deflate];
+}
+
+pub struct Encoder {
+    /// Deflate is tried if LZ4 leaves more than this.
+    good_bytes: usize,
+    lz4: [u8; lz4::get_maximum_output_size(PAGE_BYTES)],
+    deflated: PageBytes,
+    deflater: Option<Box<deflate::CompressorOxide>>,
+}
+
+impl Encoder {
+    pub fn new(level: CompressionLevel) -> Self {
+        let good_bytes = match level {
+            CompressionLevel::None | CompressionLevel::Fast => usize::MAX,
+            CompressionLevel::Balanced => PAGE_BYTES / 2,
+            CompressionLevel::Best => PAGE_BYTES / 16,
+        };
+        Self {
+            good_bytes,
+            lz4: [0; _],
+            deflated: [0; _],
+            deflater: None,
+        }
+    }
+
+    pub fn encode<'a>(&'a mut self, page: &'a PageBytes) -> Option<(Kind, &'a [u8])> {
+        let (words, _) = page.as_chunks::<8>();
+        if words.iter().all(|word| *word == words[0]) {
+            return Some(if words[0] == [0; 8] {
+                (Kind::Zero, &[])
+            } else {
+                (Kind::SameFilled, &words[0])
+            });
+        }
+        let length = lz4::compress_into(page, &mut self.lz4).ok()?;
+        if length > self.good_bytes {
+            let deflater = self.deflater.get_or_insert_with(new_deflater);
+            deflater.reset();
+            let (status, _, shorter) = deflate::compress(
+                deflater,
+                page,
+                &mut self.deflated,
+                deflate::TDEFLFlush::Finish,
+            );
+            // It is slower to read, so it has to be clearly smaller.
+            if status == deflate::TDEFLStatus::Done && shorter < length - length / 16 {
+                return Some((Kind::Deflate, &self.deflated[..shorter]));
+            }
+        }
+        Some((Kind::Lz4, &self.lz4[..length]))
+    }
+}
+
+/// Not inlined, because it takes much of the stack.
+#[inline(never)]
+fn new_deflater() -> Box<deflate::CompressorOxide> {
+    let mut deflater = Box::<deflate::CompressorOxide>::default();
+    deflater.set_format_and_level(miniz_oxide::DataFormat::Raw, DEFLATE_LEVEL);
+    deflater
+}
+
+/// Says whether the bytes were a page.
+pub fn decode(kind: Kind, bytes: &[u8], page: &mut PageBytes) -> bool {
+    match kind {
+        Kind::Zero | Kind::SameFilled => {
+            page.as_chunks_mut::<8>()
+                .0
+                .fill(bytes.try_into().unwrap_or_default());
+            true
+        }
+        Kind::Lz4 => matches!(lz4::decompress_into(bytes, page), Ok(PAGE_BYTES)),
+        Kind::Deflate => matches!(
+            inflate(page, [bytes].into_iter(), false, true),
+            Ok(PAGE_BYTES)
+        ),
+    }
+}

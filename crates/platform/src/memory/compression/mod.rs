@@ -1,0 +1,168 @@
+//! Compressed pages, of containers and of virtual machines alike.
+
+mod chunks;
+mod codec;
+
+pub use chunks::pools;
+
+use self::codec::Kind;
+use rayos_base::memory_settings::CompressionLevel;
+use rayos_base::sync::IrqLock;
+
+pub const PAGE_BYTES: usize = 4096;
+pub const KINDS: [&str; 4] = ["zero", "same-filled", "lz4", "deflate"];
+/// A page that needs more stays as it is.
+const STORED_BYTES_MAX: usize = PAGE_BYTES / 8 * 7;
+
+pub type PageBytes = [u8; PAGE_BYTES];
+
+counters! {
+    /// What became of pages.
+    pub struct Counters: "compress" {
+        /// Pages that were compressed.
+        compressed,
+        /// Compressed pages that were read back.
+        restored,
+        /// Pages that were left alone because they did not shrink by an eighth.
+        incompressible,
+        /// Times that a workload had to wait while pages were compressed.
+        stalls,
+        /// Programs that were ended because their pages no longer fitted into memory.
+        out_of_memory,
+    }
+}
+
+#[derive(Clone, Default)]
+pub struct Statistics {
+    pub counters: Counters,
+    /// The pages of each of `KINDS`, and their compressed bytes.
+    pub held: [(u64, u64); KINDS.len()],
+}
+
+static STATISTICS: IrqLock<Option<Statistics>> = IrqLock::new(None);
+
+pub(super) fn count(change: impl FnOnce(&mut Statistics)) {
+    STATISTICS.with(|it| change(it.get_or_insert_default()));
+}
+
+/// `None` until compression is used.
+pub fn statistics() -> Option<Statistics> {
+    STATISTICS.with(|it| it.clone())
+}
+
+/// A compressed page in 62 bits: 48 for its first chunk, 12 for its length, 2 for its kind.
+pub(super) struct Stored(u64);
+
+/// Holds the tables that a batch of pages shares.
+pub(super) struct Compressor(codec::Encoder);
+
+impl Compressor {
+    pub fn new(level: CompressionLevel) -> Self {
+        Self(codec::Encoder::new(level))
+    }
+
+    /// `None` if it does not pay, or if there is no room.
+    pub fn store(&mut self, page: &PageBytes) -> Option<Stored> {
+        let Some((kind, bytes)) = self
+            .0
+            .encode(page)
+            .filter(|it| it.1.len() <= STORED_BYTES_MAX)
+        else {
+            count(|it| it.counters.incompressible += 1);
+            return None;
+        };
+        let first = chunks::write(bytes)?;
+        count(|it| {
+            it.counters.compressed += 1;
+            it.held[kind as usize].0 += 1;
+            it.held[kind as usize].1 += bytes.len() as u64;
+        });
+        Some(Stored(
+            ((first << 16 >> 2) | bytes.len() << 2 | kind as usize) as u64,
+        ))
+    }
+}
+
+impl Stored {
+    fn parts(&self) -> (usize, usize, Kind) {
+        // The upper 16 bits of an address repeat its sign.
+        let first = (self.0 << 2) as isize >> 16;
+        (
+            first as usize,
+            self.0 as usize >> 2 & 0xfff,
+            Kind::ALL[self.0 as usize & 3],
+        )
+    }
+
+    pub fn read(&self, page: &mut PageBytes) {
+        let (first, length, kind) = self.parts();
+        let bytes = &mut [0; STORED_BYTES_MAX][..length];
+        // SAFETY: `self` owns these chunks.
+        unsafe { chunks::read(first, bytes) };
+        invariant!(
+            codec::decode(kind, bytes, page),
+            "a compressed page is damaged"
+        );
+        count(|it| it.counters.restored += 1);
+    }
+}
+
+/// Page tables of programs own their compressed pages.
+#[cfg(target_os = "none")]
+impl Stored {
+    pub fn into_bits(self) -> u64 {
+        core::mem::ManuallyDrop::new(self).0
+    }
+
+    /// # Safety
+    ///
+    /// The bits must come from `into_bits`, and be used once.
+    pub const unsafe fn from_bits(bits: u64) -> Self {
+        Self(bits)
+    }
+}
+
+impl Drop for Stored {
+    fn drop(&mut self) {
+        let (first, length, kind) = self.parts();
+        // SAFETY: `self` owns these chunks.
+        unsafe { chunks::free(first, length) };
+        count(|it| {
+            it.held[kind as usize].0 -= 1;
+            it.held[kind as usize].1 -= length as u64;
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rayos_base::prng::Prng;
+
+    #[test]
+    fn pages_of_every_kind_and_length_come_back_and_random_ones_are_left_alone() {
+        let (mut prng, mut kinds) = (Prng::new(5), [false; 4]);
+        for (level, step) in [
+            (CompressionLevel::Fast, 1),
+            (CompressionLevel::Balanced, 97),
+            (CompressionLevel::Best, 97),
+        ] {
+            let (mut compressor, mut held) = (Compressor::new(level), Vec::new());
+            for length in (0..3400).step_by(step).chain([0]) {
+                let mut page = [held.len() as u8; PAGE_BYTES];
+                let letters = 2 + prng.below(255);
+                page[..length].fill_with(|| prng.below(letters) as u8);
+                held.push((compressor.store(&page).unwrap(), page));
+            }
+            let mut read = [1; PAGE_BYTES];
+            for (stored, page) in held {
+                stored.read(&mut read);
+                assert_eq!(read, page);
+                kinds[stored.parts().2 as usize] = true;
+            }
+            prng.fill(&mut read);
+            assert!(compressor.store(&read).is_none());
+        }
+        assert_eq!(kinds, [true; 4]);
+    }
+}

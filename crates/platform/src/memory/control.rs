@@ -1,0 +1,110 @@
+//! What commands can see and do of the heap and of programs' pages.
+
+use super::allocators::slab::Pool;
+use super::heap_samples::Frames;
+use super::sweep::{Aim, Swept};
+use rayos_base::limits::{CORES_MAX, NUMA_RANGES_MAX};
+use rayos_base::numa::Topology;
+
+/// Functions that return an `Option` need their mode of `heap-debug`.
+pub struct Control {
+    pub has_surplus: fn() -> bool,
+    /// This and `sweep` wait for other cores, so they run as jobs.
+    pub shrink_heap: fn(),
+    /// Works on some pages of compiled programs, from a position on.
+    pub sweep: fn(Aim, u64) -> Swept,
+    pub set_compressing: fn(bool),
+    pub fragmentation: fn() -> Fragmentation,
+    pub numa: fn() -> Option<NumaView>,
+    pub visit_pools: fn(&mut dyn FnMut(PoolView)),
+    pub visit_sites: fn(&mut VisitSite<'_>) -> Option<()>,
+    pub mark: fn() -> Option<()>,
+    pub provoke: fn() -> Option<()>,
+    /// Its physical address, and the number of events.
+    pub recording: fn() -> Option<(u64, usize)>,
+}
+
+type VisitSite<'a> = dyn FnMut(&Site) + 'a;
+
+#[cfg(not(target_os = "none"))]
+pub const fn control() -> Result<&'static Control, &'static str> {
+    Err("the simulator does not manage memory")
+}
+
+#[cfg(target_os = "none")]
+pub const fn control() -> Result<&'static Control, &'static str> {
+    use super::{compression, heap, owner, paging};
+    Ok(&Control {
+        has_surplus: heap::has_surplus,
+        shrink_heap: heap::shrink,
+        sweep: paging::sweep,
+        set_compressing: paging::set_compressing,
+        fragmentation: || owner::with(|it| it.frames.fragmentation()).unwrap_or_default(),
+        numa: || owner::with(|it| it.frames.numa()),
+        visit_pools: |visit| heap::pools().chain(compression::pools()).for_each(visit),
+        visit_sites: |visit| heap::check::visit_sites(visit),
+        mark: heap::check::mark,
+        provoke: heap::check::provoke,
+        recording: heap::recording::place,
+    })
+}
+
+/// Of the frames that hold nothing, whether they are reserved or not.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Fragmentation {
+    pub unused_bytes: u64,
+    /// Outside of free blocks of 2 MiB.
+    pub scattered_bytes: u64,
+    pub largest_block_bytes: u64,
+}
+
+pub struct NumaView {
+    pub topology: Topology,
+    /// Of each core, and of each range of the topology.
+    pub nodes: [Option<u32>; CORES_MAX],
+    pub unused_bytes: [u64; NUMA_RANGES_MAX],
+    pub local_pages: u64,
+    pub remote_pages: u64,
+}
+
+pub struct PoolView {
+    pub owner: &'static str,
+    pub object_bytes: usize,
+    pub objects: usize,
+    pub bytes: usize,
+}
+
+impl PoolView {
+    pub(super) const fn of(owner: &'static str, pool: &Pool) -> Self {
+        Self {
+            owner,
+            object_bytes: pool.class.object_bytes,
+            objects: pool.used,
+            bytes: pool.slabs * pool.class.slab_bytes,
+        }
+    }
+}
+
+#[derive(Clone, Copy)]
+pub enum HeapError {
+    Overrun,
+    Underrun,
+    DoubleFree,
+    WriteAfterFree,
+}
+
+impl HeapError {
+    pub const NAMES: [&str; 4] = ["overrun", "underrun", "double free", "write after free"];
+}
+
+/// A call stack that allocates.
+#[derive(Clone, Copy)]
+pub struct Site {
+    /// Innermost first, then zeros.
+    pub frames: Frames,
+    /// In use, and allocated since the last mark.
+    pub blocks: u64,
+    pub bytes: u64,
+    /// By `HeapError`.
+    pub errors: [u32; 4],
+}

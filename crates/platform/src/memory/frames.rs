@@ -1,0 +1,389 @@
+//! The frame allocator: 4 KiB frames by buddy, with usage by purpose.
+//!
+//! Frames whose contents can move are taken from the top, all others from the bottom, so that compaction can join
+//! what is free. With NUMA, the top is that of the node of the core that asks, while it has a free frame.
+//!
+//! Invariant: the buddy has the free and the reserved frames, and none outside of usable memory.
+
+use super::MemoryError;
+use super::allocators::buddy::Buddy;
+use super::control::{Fragmentation, NumaView};
+use rayos_base::limits::CORES_MAX;
+use rayos_base::numa::Topology;
+
+pub const FRAME_BYTES: u64 = 4096;
+
+/// The purpose of an allocation; `mem` shows the total of each.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Purpose {
+    Image,
+    PageTables,
+    Heap,
+    Stacks,
+    Dma,
+    Programs,
+    Compressed,
+    Other,
+}
+
+const PURPOSES: usize = 8;
+const BIG_PAGE_FRAMES: usize = 512;
+
+/// Its tables are in memory provided by the caller.
+#[derive(Debug)]
+pub struct Frames {
+    buddy: Buddy<'static>,
+    free: u64,
+    reserved: u64,
+    taken: [u64; PURPOSES],
+    /// The heap can always grow to so many frames.
+    heap_share: u64,
+    /// Others leave it so many free ones even beyond its share.
+    heap_margin: u64,
+    refused: u64,
+    topology: Topology,
+    /// By the index of the core.
+    nodes: [Option<u32>; CORES_MAX],
+    /// Movable frames that came from the node of their core, and from another.
+    local: u64,
+    remote: u64,
+}
+
+impl Frames {
+    /// The size of the tables for memory up to `end`.
+    pub const fn words_for(end: u64) -> usize {
+        Buddy::words_for(end.div_ceil(FRAME_BYTES) as usize)
+    }
+
+    /// Starts with all frames allocated; `add` frees usable ones.
+    pub fn new(words: &'static mut [u64]) -> Self {
+        Self {
+            buddy: Buddy::new(words),
+            free: 0,
+            reserved: 0,
+            taken: [0; PURPOSES],
+            heap_share: 0,
+            heap_margin: 0,
+            refused: 0,
+            topology: Topology::default(),
+            nodes: [None; CORES_MAX],
+            local: 0,
+            remote: 0,
+        }
+    }
+
+    pub fn set_topology(
+        &mut self,
+        topology: Topology,
+        apic_ids: impl Iterator<Item = (usize, u32)>,
+    ) {
+        apic_ids.for_each(|(core, id)| self.nodes[core] = topology.node_of_core(id));
+        self.topology = topology;
+    }
+
+    pub const fn keep_for_heap(&mut self, share_bytes: u64, margin_bytes: u64) {
+        (self.heap_share, self.heap_margin) =
+            (share_bytes / FRAME_BYTES, margin_bytes / FRAME_BYTES);
+    }
+
+    /// Frees the whole frames in `start..end` that are not known yet; returns their number.
+    pub fn add(&mut self, start: u64, end: u64) -> u64 {
+        let frames = start.div_ceil(FRAME_BYTES) as usize..(end / FRAME_BYTES) as usize;
+        let count = self.buddy.mark(frames, true) as u64;
+        self.free += count;
+        count
+    }
+
+    /// Removes the free frames that overlap `start..end`; returns their number.
+    pub fn remove(&mut self, start: u64, end: u64) -> u64 {
+        let frames = (start / FRAME_BYTES) as usize..end.div_ceil(FRAME_BYTES) as usize;
+        let count = self.buddy.mark(frames, false) as u64;
+        self.free -= count;
+        count
+    }
+
+    /// Allocates all free frames that overlap `start..end`.
+    pub fn take_range(&mut self, start: u64, end: u64, purpose: Purpose) {
+        self.taken[purpose as usize] += self.remove(start, end);
+    }
+
+    fn available(&self, purpose: Purpose) -> u64 {
+        let kept = self
+            .heap_share
+            .saturating_sub(self.taken[Purpose::Heap as usize]);
+        match purpose {
+            // The heap needs tables to grow, and compressing a page frees more than it takes.
+            Purpose::Heap | Purpose::PageTables | Purpose::Compressed => self.free,
+            _ => self.free.saturating_sub(kept.max(self.heap_margin)),
+        }
+    }
+
+    fn take(
+        &mut self,
+        first: Option<usize>,
+        count: u64,
+        purpose: Purpose,
+    ) -> Result<u64, MemoryError> {
+        let wanted_bytes = count * FRAME_BYTES;
+        let Some(first) = first.filter(|_| count <= self.available(purpose)) else {
+            self.refused += 1;
+            return Err(MemoryError::NoFrames { wanted_bytes });
+        };
+        let start = first as u64 * FRAME_BYTES;
+        self.take_range(start, start + wanted_bytes, purpose);
+        Ok(start)
+    }
+
+    /// Allocates a frame; returns its address.
+    pub fn allocate(&mut self, purpose: Purpose) -> Result<u64, MemoryError> {
+        self.take(self.buddy.lowest(1), 1, purpose)
+    }
+
+    /// Allocates `count` contiguous frames, aligned to `align` bytes.
+    pub fn allocate_run(
+        &mut self,
+        count: u64,
+        align: u64,
+        purpose: Purpose,
+    ) -> Result<u64, MemoryError> {
+        // In blocks, hundreds of buffers of 17 frames would each leave a gap of 15.
+        let first = match align > FRAME_BYTES {
+            true => self.buddy.lowest(count.max(align / FRAME_BYTES) as usize),
+            false => self.buddy.lowest_run(count as usize),
+        };
+        self.take(first, count, purpose)
+    }
+
+    pub fn allocate_movable(&mut self, core: usize) -> Result<u64, MemoryError> {
+        let first = self.near(core).map(|it| (it / FRAME_BYTES) as usize);
+        self.take(first, 1, Purpose::Programs)
+    }
+
+    /// The highest free frame of a node, or of all.
+    pub fn highest_free(&self, node: Option<u32>) -> Option<u64> {
+        let within = |range: core::ops::Range<u64>| {
+            let frame = self
+                .buddy
+                .highest_before((range.end / FRAME_BYTES) as usize)?;
+            Some(frame as u64 * FRAME_BYTES).filter(|it| *it >= range.start)
+        };
+        match node {
+            Some(node) => self.topology.ranges_of(node).filter_map(within).max(),
+            None => within(0..u64::MAX),
+        }
+    }
+
+    /// The best free frame for a page that this core uses.
+    fn near(&mut self, core: usize) -> Option<u64> {
+        let Some(node) = self.nodes[core] else {
+            return self.highest_free(None);
+        };
+        let local = self.highest_free(Some(node)).inspect(|_| self.local += 1);
+        local.or_else(|| self.highest_free(None).inspect(|_| self.remote += 1))
+    }
+
+    /// A better place for a movable frame, on the same node. The caller frees one of the two, so any free frame will do.
+    pub fn allocate_above(&mut self, address: u64) -> Option<u64> {
+        let highest = self.highest_free(self.topology.node_of_address(address));
+        let frame = highest.filter(|it| *it >= address && self.free > 0)?;
+        self.take_range(frame, frame + FRAME_BYTES, Purpose::Programs);
+        Some(frame)
+    }
+
+    /// Sets movable frames aside without choosing them, if so many bytes stay free.
+    pub fn maybe_reserve(&mut self, count: u64, spared_bytes: u64) -> bool {
+        let fits = count * FRAME_BYTES + spared_bytes <= self.free_bytes();
+        if fits {
+            self.reserve(count);
+        }
+        fits
+    }
+
+    const fn reserve(&mut self, count: u64) {
+        self.free -= count;
+        self.reserved += count;
+        self.taken[Purpose::Programs as usize] += count;
+    }
+
+    pub const fn unreserve(&mut self, count: u64) {
+        self.free += count;
+        self.reserved -= count;
+        self.taken[Purpose::Programs as usize] -= count;
+    }
+
+    pub fn allocate_reserved(&mut self, core: usize) -> Option<u64> {
+        self.unreserve(1);
+        let frame = self.near(core)?;
+        self.take_range(frame, frame + FRAME_BYTES, Purpose::Programs);
+        Some(frame)
+    }
+
+    /// Frees a frame, but keeps its reservation.
+    pub fn free_reserved(&mut self, address: u64) {
+        self.free(address, 1, Purpose::Programs);
+        self.reserve(1);
+    }
+
+    /// Frees frames that were allocated for `purpose`.
+    pub fn free(&mut self, address: u64, count: u64, purpose: Purpose) {
+        let freed = self.add(address, address + count * FRAME_BYTES);
+        invariant!(freed == count, "a frame at {address:#x} is freed twice");
+        self.taken[purpose as usize] -= count;
+    }
+
+    /// Without what is kept for the heap.
+    pub fn free_bytes(&self) -> u64 {
+        self.available(Purpose::Programs) * FRAME_BYTES
+    }
+
+    /// With what is kept for the heap.
+    pub const fn unused_bytes(&self) -> u64 {
+        self.free * FRAME_BYTES
+    }
+
+    pub fn fragmentation(&self) -> Fragmentation {
+        let unused = self.free + self.reserved;
+        let joined = self.buddy.count(BIG_PAGE_FRAMES) * BIG_PAGE_FRAMES;
+        Fragmentation {
+            unused_bytes: unused * FRAME_BYTES,
+            scattered_bytes: (unused - joined as u64) * FRAME_BYTES,
+            largest_block_bytes: self.buddy.largest() as u64 * FRAME_BYTES,
+        }
+    }
+
+    pub fn numa(&self) -> NumaView {
+        let mut view = NumaView {
+            topology: self.topology.clone(),
+            nodes: self.nodes,
+            local_pages: self.local,
+            remote_pages: self.remote,
+            unused_bytes: Default::default(),
+        };
+        for (unused, (range, _)) in view
+            .unused_bytes
+            .iter_mut()
+            .zip(self.topology.ranges.iter())
+        {
+            let frames = (range.start / FRAME_BYTES) as usize..(range.end / FRAME_BYTES) as usize;
+            *unused = self.buddy.free_among(frames) as u64 * FRAME_BYTES;
+        }
+        view
+    }
+
+    pub const fn taken_bytes(&self, purpose: Purpose) -> u64 {
+        self.taken[purpose as usize] * FRAME_BYTES
+    }
+
+    /// The total memory of the allocator.
+    pub fn total_bytes(&self) -> u64 {
+        (self.free + self.taken.iter().sum::<u64>()) * FRAME_BYTES
+    }
+
+    pub const fn refused(&self) -> u64 {
+        self.refused
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rayos_base::prng::Prng;
+
+    fn frames(count: u64) -> Frames {
+        let words = vec![0; Frames::words_for(count * FRAME_BYTES)];
+        let mut frames = Frames::new(words.leak());
+        frames.add(0, count * FRAME_BYTES);
+        frames
+    }
+
+    #[test]
+    fn parts_of_a_frame_are_not_usable() {
+        let mut frames = Frames::new(vec![0; Frames::words_for(1 << 20)].leak());
+        frames.add(100, 3 * FRAME_BYTES + 100);
+        assert_eq!(frames.free_bytes(), 2 * FRAME_BYTES);
+    }
+
+    #[test]
+    fn memory_that_is_out_is_said_and_counted() {
+        let mut frames = frames(2);
+        assert_eq!(frames.allocate(Purpose::Heap), Ok(0));
+        assert_eq!(frames.allocate(Purpose::Heap), Ok(FRAME_BYTES));
+        assert!(frames.allocate(Purpose::Heap).is_err());
+        assert!(frames.allocate_run(1, 0, Purpose::Dma).is_err());
+        assert_eq!((frames.refused(), frames.free_bytes()), (2, 0));
+    }
+
+    #[test]
+    fn the_heap_keeps_its_share_and_its_margin_but_takes_no_reserved_frame() {
+        let mut frames = frames(100);
+        frames.keep_for_heap(40 * FRAME_BYTES, 5 * FRAME_BYTES);
+        assert!(!frames.maybe_reserve(61, 0) && frames.maybe_reserve(10, 0));
+        frames.allocate_run(70, 0, Purpose::Heap).unwrap();
+        assert_eq!(
+            (0..)
+                .take_while(|_| frames.allocate_movable(0).is_ok())
+                .count(),
+            15
+        );
+        assert_eq!(
+            (0..)
+                .take_while(|_| frames.allocate(Purpose::Heap).is_ok())
+                .count(),
+            5
+        );
+        assert!((0..10).all(|_| frames.allocate_reserved(0).is_some()));
+    }
+
+    #[test]
+    fn a_page_comes_from_the_node_of_its_core_while_that_has_one_and_stays_there() {
+        let (mut frames, half) = (frames(256), 128 * FRAME_BYTES);
+        let mut topology = Topology::default();
+        for (node, range) in [(5, 0..half), (6, half..2 * half)] {
+            topology.ranges.push((range, node)).unwrap();
+            topology.cores.push((node + 10, node)).unwrap();
+        }
+        frames.set_topology(topology, [(0, 15), (1, 16)].into_iter());
+        assert_eq!(frames.allocate_movable(1), Ok(2 * half - FRAME_BYTES));
+        assert!((0..128).all(|_| frames.allocate_movable(0).unwrap() < half));
+        assert_eq!(frames.allocate_above(0), None);
+        assert!(frames.allocate_movable(0).unwrap() >= half);
+        let view = frames.numa();
+        assert_eq!((view.local_pages, view.remote_pages), (129, 1));
+        assert_eq!(view.unused_bytes[..2], [0, 126 * FRAME_BYTES]);
+    }
+
+    #[test]
+    fn a_run_is_aligned_and_steps_over_what_is_taken() {
+        let mut frames = frames(2048);
+        frames.take_range(513 * FRAME_BYTES, 514 * FRAME_BYTES, Purpose::Image);
+        let big = frames.allocate_run(512, 2 << 20, Purpose::Heap).unwrap();
+        let next = frames.allocate_run(512, 2 << 20, Purpose::Heap).unwrap();
+        assert_eq!((big, next), (0, 4 << 20));
+    }
+
+    #[test]
+    fn no_frame_is_given_twice_and_every_byte_is_accounted_for() {
+        let mut frames = frames(1000);
+        let mut prng = Prng::new(7);
+        let mut held: Vec<(u64, u64)> = Vec::new();
+        for _ in 0..5_000 {
+            if prng.one_in(2) && !held.is_empty() {
+                let (address, count) = held.swap_remove(prng.below(held.len() as u64) as usize);
+                frames.free(address, count, Purpose::Dma);
+                continue;
+            }
+            let count = 1 + prng.below(16);
+            let Ok(address) = frames.allocate_run(count, 0, Purpose::Dma) else {
+                continue;
+            };
+            let is_overlap = held.iter().any(|&(other, length)| {
+                address < other + length * FRAME_BYTES && other < address + count * FRAME_BYTES
+            });
+            assert!(!is_overlap);
+            held.push((address, count));
+            let sum: u64 = held.iter().map(|(_, count)| count * FRAME_BYTES).sum();
+            assert_eq!(frames.taken_bytes(Purpose::Dma), sum);
+            assert_eq!(frames.total_bytes(), 1000 * FRAME_BYTES);
+        }
+    }
+}

@@ -1,0 +1,360 @@
+//! The memory of a virtual machine, with its nested page tables.
+//!
+//! All pages are reserved at the start and taken at their first use. Clones share a page until one writes to it. The
+//! guest may write at any time, so its memory is copied and never borrowed.
+//!
+//! Invariants: a writable page has one owner, and was written or taken since the last `protect`; a page is given back
+//! only after every processor has forgotten it.
+
+mod cold;
+pub(super) mod page;
+
+use super::SharedMemory;
+use super::compression::Stored;
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+use core::ops::Range;
+use core::sync::atomic::{AtomicU16, Ordering::SeqCst};
+use page::Page;
+use rayos_base::virtual_processor::Doorbell;
+
+pub const PAGE_BYTES: usize = 4096;
+/// Above that are devices.
+pub const BYTES_MAX: usize = 3 << 30;
+pub const NO_MEMORY: &str = "not enough free memory on the node; see mem";
+
+/// The tables lie in one piece: two upper levels, a directory for each GiB, then the entries of all pages.
+const DIRECTORIES: usize = 2 * PAGE_BYTES;
+const ENTRIES: usize = DIRECTORIES + (BYTES_MAX >> 30) * PAGE_BYTES;
+const READABLE: u64 = 0b101;
+const WRITABLE: u64 = 0b010;
+/// Accessed and dirty, so that the processor need not write to the tables.
+const USED: u64 = 0b11 << 5;
+/// The node polls a ring there, so it is not compressed.
+const PINNED: u64 = 1 << 53;
+/// Pages that are taken together, because a fault costs more than clearing a page.
+const GROUP: usize = 32;
+/// While a page is copied, both are there.
+const SPARE: usize = 1;
+
+pub struct GuestMemory {
+    pages: Vec<Option<Arc<Page>>>,
+    /// Empty until a page is compressed.
+    stored: Vec<Option<Arc<Stored>>>,
+    compressed: usize,
+    /// Where it sweeps on when it has to make room itself.
+    hand: u64,
+    tables: SharedMemory,
+    bells: Vec<Arc<Doorbell>>,
+    present: usize,
+    /// At least `present`.
+    reserved: usize,
+}
+
+impl GuestMemory {
+    pub fn new(bytes: usize) -> Result<Self, &'static str> {
+        let count = bytes.min(BYTES_MAX) / PAGE_BYTES;
+        let tables = SharedMemory::allocate(ENTRIES + 8 * count).map_err(|_| NO_MEMORY)?;
+        let mut pages = Vec::new();
+        if pages.try_reserve_exact(count).is_err() || !page::maybe_reserve(count + SPARE) {
+            return Err(NO_MEMORY);
+        }
+        pages.resize(count, None);
+        let levels = [
+            (0, PAGE_BYTES, 1),
+            (PAGE_BYTES, DIRECTORIES, BYTES_MAX >> 30),
+            (DIRECTORIES, ENTRIES, count.div_ceil(512)),
+        ];
+        for (table, next, links) in levels {
+            for index in 0..links {
+                let address = tables.device_address() + (next + index * PAGE_BYTES) as u64;
+                tables.write_u64(table + 8 * index, address | READABLE | WRITABLE);
+            }
+        }
+        Ok(Self {
+            pages,
+            stored: Vec::new(),
+            compressed: 0,
+            hand: 0,
+            tables,
+            bells: Vec::new(),
+            present: 0,
+            reserved: count,
+        })
+    }
+
+    /// The page tables for the processor behind this bell.
+    pub fn attach(&mut self, bell: Arc<Doorbell>) -> SharedMemory {
+        self.bells.push(bell);
+        self.tables.clone()
+    }
+
+    pub const fn bytes(&self) -> usize {
+        self.pages.len() * PAGE_BYTES
+    }
+
+    pub const fn used_bytes(&self) -> usize {
+        self.present * PAGE_BYTES
+    }
+
+    pub const fn reserved_bytes(&self) -> usize {
+        self.reserved * PAGE_BYTES
+    }
+
+    pub fn contains(&self, address: u64, length: usize) -> bool {
+        address
+            .checked_add(length as u64)
+            .is_some_and(|end| end <= self.bytes() as u64)
+    }
+
+    /// Cuts a range at the ends of pages: the page, the offset in it, and the part of the range.
+    fn pieces(
+        &self,
+        address: u64,
+        length: usize,
+    ) -> Option<impl Iterator<Item = (usize, usize, Range<usize>)> + use<>> {
+        let mut done = 0;
+        self.contains(address, length)
+            .then_some(core::iter::from_fn(move || {
+                let (start, at) = (done, address as usize + done);
+                done = length.min(start + PAGE_BYTES - at % PAGE_BYTES);
+                (start < length).then_some((at / PAGE_BYTES, at % PAGE_BYTES, start..done))
+            }))
+    }
+
+    pub fn read(&self, address: u64, into: &mut [u8]) -> Option<()> {
+        for (index, offset, part) in self.pieces(address, into.len())? {
+            let part = &mut into[part];
+            match &self.pages[index] {
+                // SAFETY: the piece ends within the page, which `self` keeps; any bytes are valid.
+                Some(page) => unsafe {
+                    page.start()
+                        .add(offset)
+                        .copy_to_nonoverlapping(part.as_mut_ptr(), part.len())
+                },
+                None => self.read_absent(index, offset, part),
+            }
+        }
+        Some(())
+    }
+
+    pub fn array<const N: usize>(&self, address: u64) -> Option<[u8; N]> {
+        let mut bytes = [0; N];
+        self.read(address, &mut bytes).map(|()| bytes)
+    }
+
+    pub fn write(&mut self, address: u64, bytes: &[u8]) -> Option<()> {
+        for (index, offset, part) in self.pieces(address, bytes.len())? {
+            let (page, part) = (self.writable(index)?, &bytes[part]);
+            // SAFETY: the piece ends within the page, which only this machine has.
+            unsafe {
+                page.add(offset)
+                    .copy_from_nonoverlapping(part.as_ptr(), part.len())
+            };
+        }
+        Some(())
+    }
+
+    /// Reads the index of a ring in one step.
+    pub fn load(&self, address: u64) -> Option<u16> {
+        let (index, offset, _) = self.pieces(address, 2)?.next().filter(|it| it.1 % 2 == 0)?;
+        if self.entry(index) & PINNED == 0 {
+            self.set_entry(index, self.entry(index) | PINNED);
+        }
+        let Some(page) = &self.pages[index] else {
+            return self.array(address).map(u16::from_le_bytes);
+        };
+        // SAFETY: the word is aligned and within the page, which `self` keeps.
+        Some(unsafe { AtomicU16::from_ptr(page.start().add(offset).cast()) }.load(SeqCst))
+    }
+
+    /// Writes the index of a ring in one step.
+    pub fn store(&mut self, address: u64, value: u16) -> Option<()> {
+        let (index, offset, _) = self.pieces(address, 2)?.next().filter(|it| it.1 % 2 == 0)?;
+        let page = self.writable(index)?;
+        // SAFETY: the word is aligned and within the page, which only this machine has.
+        unsafe { AtomicU16::from_ptr(page.add(offset).cast()) }.store(value, SeqCst);
+        Some(())
+    }
+
+    /// Lets the guest write there; `None` if it had given the page back and the node has none left.
+    pub fn on_fault(&mut self, address: u64) -> Option<()> {
+        let index = address as usize / PAGE_BYTES;
+        if self.pages.get(index)?.is_none()
+            && !self.is_used(index)
+            && self.reserved + self.compressed >= self.pages.len()
+        {
+            let first = index / GROUP * GROUP;
+            for other in first..self.pages.len().min(first + GROUP) {
+                if !self.is_used(other) {
+                    self.writable(other)?;
+                }
+            }
+        }
+        self.writable(index).map(drop)
+    }
+
+    fn writable(&mut self, index: usize) -> Option<*mut u8> {
+        let mut replaced = None;
+        match &self.pages[index] {
+            None if self.stored(index).is_some() => self.restore(index)?,
+            None => {
+                self.reserve(self.reserved.max(self.present + 1))?;
+                self.pages[index] = Some(Arc::new(Page::take()?));
+                self.present += 1;
+            }
+            Some(shared) if Arc::strong_count(shared) > 1 => {
+                let copy = Page::take()?;
+                // SAFETY: both are whole pages, and nobody writes to a shared one.
+                unsafe {
+                    copy.start()
+                        .copy_from_nonoverlapping(shared.start(), PAGE_BYTES)
+                };
+                replaced = self.pages[index].replace(Arc::new(copy));
+            }
+            Some(_) => {}
+        }
+        if replaced.is_some() {
+            // No processor may write to the copy while another still reads the original.
+            self.map(index, READABLE);
+            self.flush();
+        }
+        self.map(index, READABLE | WRITABLE);
+        self.pages[index].as_ref().map(|page| page.start())
+    }
+
+    fn map(&self, index: usize, rights: u64) {
+        let entry = self.pages[index]
+            .as_ref()
+            .map_or(0, |page| page.physical | rights | USED);
+        self.set_entry(index, entry | self.entry(index) & PINNED);
+    }
+
+    fn is_used(&self, index: usize) -> bool {
+        self.pages[index].is_some() || self.stored(index).is_some()
+    }
+
+    fn flush(&self) {
+        self.bells.iter().for_each(|bell| bell.flush_translations());
+    }
+
+    /// The numbers of the pages in use; all others read as zeros.
+    pub fn used(&self) -> Vec<u32> {
+        (0..self.pages.len() as u32)
+            .filter(|index| self.is_used(*index as usize))
+            .collect()
+    }
+
+    /// Write-protects all pages; returns those that were written since the last call.
+    pub fn protect(&mut self) -> Vec<u32> {
+        let is_written =
+            |index: &u32| self.tables.read_u64(ENTRIES + 8 * *index as usize) & WRITABLE != 0;
+        let written: Vec<u32> = (0..self.pages.len() as u32).filter(is_written).collect();
+        written
+            .iter()
+            .for_each(|index| self.map(*index as usize, READABLE));
+        self.flush();
+        written
+    }
+
+    /// A copy that shares all pages.
+    pub fn fork(&mut self) -> Result<Self, &'static str> {
+        let mut copy = Self::new(self.bytes())?;
+        self.protect();
+        copy.pages.clone_from(&self.pages);
+        copy.stored.clone_from(&self.stored);
+        (copy.present, copy.compressed) = (self.present, self.compressed);
+        (0..copy.pages.len()).for_each(|index| copy.map(index, READABLE));
+        Ok(copy)
+    }
+
+    /// Gives pages back; they read as zeros afterwards.
+    pub fn discard(&mut self, numbers: impl Iterator<Item = u32>) {
+        let mut gone = Vec::new();
+        for index in numbers.map(|number| number as usize) {
+            if let Some(page) = self.pages.get_mut(index).and_then(Option::take) {
+                self.map(index, 0);
+                gone.push(page);
+            } else if self.stored.get_mut(index).and_then(Option::take).is_some() {
+                self.map(index, 0);
+                self.compressed -= 1;
+            }
+        }
+        self.present -= gone.len();
+        self.flush();
+    }
+
+    /// Leaves so many unused pages to the node. If fewer cannot be reserved again, each is tried at its first use.
+    pub fn leave_to_node(&mut self, count: usize) {
+        self.reserve(
+            self.pages
+                .len()
+                .saturating_sub(count + self.compressed)
+                .max(self.present),
+        );
+    }
+
+    fn reserve(&mut self, count: usize) -> Option<()> {
+        if count < self.reserved {
+            page::unreserve(self.reserved - count);
+        } else if count > self.reserved && !page::maybe_reserve(count - self.reserved) {
+            return None;
+        }
+        self.reserved = count;
+        Some(())
+    }
+}
+
+impl Drop for GuestMemory {
+    fn drop(&mut self) {
+        self.tables.write_u64(0, 0);
+        self.flush();
+        self.pages.clear();
+        page::unreserve(self.reserved + SPARE);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_clone_shares_a_page_until_one_side_writes() {
+        let mut first = GuestMemory::new(1 << 20).unwrap();
+        first.write(4094, b"both").unwrap();
+        let mut second = first.fork().unwrap();
+        let entry = |memory: &GuestMemory| memory.tables.read_u64(ENTRIES);
+        assert_eq!(
+            (entry(&first), entry(&first) & WRITABLE),
+            (entry(&second), 0)
+        );
+        first.write(4094, b"m").unwrap();
+        second.write(4097, b"s").unwrap();
+        assert_eq!(first.array(4093), Some(*b"\0moth"));
+        assert_eq!(second.array(4093), Some(*b"\0bots"));
+        assert_eq!((first.protect(), second.protect()), (vec![0], vec![1]));
+        assert!(first.protect().is_empty());
+    }
+
+    #[test]
+    fn nothing_outside_is_reached_and_discarded_pages_are_empty() {
+        let mut memory = GuestMemory::new(8192).unwrap();
+        for address in [8191, 8192, u64::MAX - 1] {
+            assert_eq!(memory.write(address, b"ab"), None);
+            assert_eq!(
+                (memory.array::<2>(address), memory.load(address)),
+                (None, None)
+            );
+        }
+        assert_eq!(memory.store(4095, 1), None);
+        memory.write(4095, b"ab").unwrap();
+        memory.discard([1, 1, 99].into_iter());
+        memory.leave_to_node(3);
+        assert_eq!(
+            (memory.array(4095), memory.reserved_bytes()),
+            (Some(*b"a\0"), 4096)
+        );
+        memory.on_fault(4096).unwrap();
+        assert_eq!(memory.reserved_bytes(), 8192);
+    }
+}

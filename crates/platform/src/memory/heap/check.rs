@@ -1,0 +1,221 @@
+//! `heap-debug=check`: finds overruns, double frees, late writes and leaks.
+//!
+//! Each block has a header and a canary behind it. A freed block is poisoned and kept out of use for a while.
+//!
+//! Limits: `SITES` different call stacks, of which the first stands for all that find no room; `QUARANTINE` blocks.
+
+use crate::memory::control::{HeapError, Site};
+use crate::memory::owner::allocate_table;
+use crate::memory::{MemoryError, heap_samples};
+use core::alloc::{GlobalAlloc, Layout};
+use core::hint::black_box;
+use rayos_base::late::Late;
+use rayos_base::sync::IrqLock;
+
+const SITES: usize = 16 * 1024;
+const PROBES: usize = 32;
+const QUARANTINE: usize = 256;
+/// Larger blocks are freed at once.
+const QUARANTINED_BYTES_MAX: usize = 16 << 10;
+const CANARY: [u8; 16] = [0xcb; 16];
+const POISON: u8 = 0xdf;
+const LIVE: u64 = 0x11fe_b10c_5afe_c0de;
+const FREED: u64 = !LIVE;
+
+/// Right before the block.
+#[derive(Clone, Copy)]
+#[repr(C)]
+struct Header {
+    site: u32,
+    mark: u32,
+    state: u64,
+}
+
+struct Checker {
+    sites: &'static mut [Site],
+    /// Only blocks with this mark are counted.
+    mark: u32,
+    quarantine: [Option<(usize, Layout)>; QUARANTINE],
+    oldest: usize,
+}
+
+static CHECKER: IrqLock<Late<Checker>> = IrqLock::new(Late::new());
+
+fn with<R>(body: impl FnOnce(&mut Checker) -> R) -> Option<R> {
+    CHECKER.with(|it| it.as_mut().map(body))
+}
+
+pub fn start() -> Result<(), MemoryError> {
+    let words = allocate_table(SITES * size_of::<Site>() / 8)?;
+    words.fill(0);
+    // SAFETY: a site consists of integers.
+    let (_, sites, _) = unsafe { words.align_to_mut() };
+    CHECKER.with(|it| {
+        it.set(Checker {
+            sites,
+            mark: 0,
+            quarantine: [None; QUARANTINE],
+            oldest: 0,
+        })
+    });
+    Ok(())
+}
+
+#[cold]
+pub fn is_on() -> bool {
+    with(|_| ()).is_some()
+}
+
+/// The layout with header and canary, and the offset of the block in it.
+fn padded(layout: Layout) -> Option<(Layout, usize)> {
+    let offset = layout.align().max(size_of::<Header>());
+    let bytes = layout.size().checked_add(offset + CANARY.len())?;
+    Some((Layout::from_size_align(bytes, offset).ok()?, offset))
+}
+
+/// # Safety
+///
+/// The block must come from `allocate` with this layout, and nobody else may use it.
+unsafe fn parts<'a>(
+    address: usize,
+    layout: Layout,
+) -> (&'a mut Header, &'a mut [u8], &'a mut [u8; 16]) {
+    // SAFETY: all three lie in the padded layout.
+    unsafe {
+        (
+            &mut *(address as *mut Header).sub(1),
+            core::slice::from_raw_parts_mut(address as *mut u8, layout.size()),
+            &mut *((address + layout.size()) as *mut _),
+        )
+    }
+}
+
+impl Checker {
+    fn index_of(&mut self, frames: &heap_samples::Frames) -> usize {
+        let hash = frames.iter().fold(0u32, |hash, it| {
+            (hash.rotate_left(7) ^ it).wrapping_mul(0x9e37_79b1)
+        });
+        let mut places = (0..PROBES).map(|probe| 1 + (hash as usize + probe) % (SITES - 1));
+        let found =
+            places.find(|it| self.sites[*it].frames == *frames || self.sites[*it].frames[0] == 0);
+        found
+            .filter(|_| frames[0] != 0)
+            .inspect(|it| self.sites[*it].frames = *frames)
+            .unwrap_or(0)
+    }
+
+    /// The header may be damaged.
+    fn site(&mut self, header: &Header) -> &mut Site {
+        &mut self.sites[Some(header.site as usize)
+            .filter(|it| *it < SITES)
+            .unwrap_or(0)]
+    }
+}
+
+fn report(header: &Header, error: HeapError) {
+    with(|checker| checker.site(header).errors[error as usize] += 1);
+}
+
+#[cold]
+pub fn allocate(layout: Layout) -> usize {
+    let start = padded(layout).map(|(whole, offset)| (super::allocate(whole), offset));
+    let Some((start @ 1.., offset)) = start else {
+        return 0;
+    };
+    // SAFETY: the block is new.
+    let (header, _, canary) = unsafe { parts(start + offset, layout) };
+    *canary = CANARY;
+    let frames = heap_samples::callers();
+    with(|checker| {
+        *header = Header {
+            site: checker.index_of(&frames) as u32,
+            mark: checker.mark,
+            state: LIVE,
+        };
+        let site = checker.site(header);
+        (site.blocks, site.bytes) = (site.blocks + 1, site.bytes + layout.size() as u64);
+    });
+    start + offset
+}
+
+/// # Safety
+///
+/// The block must come from `allocate` with this layout.
+#[cold]
+pub unsafe fn free(address: usize, layout: Layout) {
+    // SAFETY: by the contract.
+    let (header, block, canary) = unsafe { parts(address, layout) };
+    match core::mem::replace(&mut header.state, FREED) {
+        FREED => return report(header, HeapError::DoubleFree),
+        LIVE if *canary == CANARY => {}
+        LIVE => report(header, HeapError::Overrun),
+        _ => return report(header, HeapError::Underrun),
+    }
+    block.fill(POISON);
+    let leaving = with(|checker| {
+        if header.mark == checker.mark {
+            let site = checker.site(header);
+            (site.blocks, site.bytes) = (site.blocks - 1, site.bytes - layout.size() as u64);
+        }
+        if layout.size() > QUARANTINED_BYTES_MAX {
+            return Some((address, layout));
+        }
+        checker.oldest = (checker.oldest + 1) % QUARANTINE;
+        checker.quarantine[checker.oldest].replace((address, layout))
+    });
+    if let Some(Some(block)) = leaving {
+        release(block);
+    }
+}
+
+/// Frees a block that has left the quarantine.
+fn release((address, layout): (usize, Layout)) {
+    // SAFETY: `free` has taken it.
+    let (header, block, _) = unsafe { parts(address, layout) };
+    if block.iter().any(|byte| *byte != POISON) {
+        report(header, HeapError::WriteAfterFree);
+    }
+    if let Some((whole, offset)) = padded(layout) {
+        // SAFETY: `allocate` took it with this layout.
+        unsafe { super::free(address - offset, whole) };
+    }
+}
+
+/// Forgets the blocks that are in use now.
+pub fn mark() -> Option<()> {
+    with(|checker| {
+        checker.mark += 1;
+        checker
+            .sites
+            .iter_mut()
+            .for_each(|site| (site.blocks, site.bytes) = (0, 0));
+    })
+}
+
+/// Checks the quarantine first.
+pub fn visit_sites(visit: &mut dyn FnMut(&Site)) -> Option<()> {
+    (0..QUARANTINE)
+        .filter_map(|index| with(|it| it.quarantine[index].take())?)
+        .for_each(release);
+    (0..SITES).try_for_each(|index| with(|it| it.sites[index]).map(|site| visit(&site)))
+}
+
+/// Makes each mistake once, where that does no harm.
+#[inline(never)]
+pub fn provoke() -> Option<()> {
+    const LAYOUT: Layout = Layout::new::<[u8; 1000]>();
+    let heap = is_on().then_some(&super::HEAP)?;
+    // SAFETY: all writes stay in the padding or the quarantine, and the second free is ignored.
+    unsafe {
+        let blocks = [(); 5].map(|()| black_box(heap.alloc(LAYOUT)));
+        let [over, under, twice, late, _leaked] =
+            Some(blocks).filter(|it| it.iter().all(|it| !it.is_null()))?;
+        over.add(LAYOUT.size()).write_volatile(0);
+        under.sub(1).write_volatile(0);
+        for block in [over, under, twice, twice, late] {
+            heap.dealloc(block, LAYOUT);
+        }
+        late.write_volatile(0);
+    }
+    Some(())
+}

@@ -1,0 +1,140 @@
+//! Extents: the pieces in which the heap is mapped and unmapped.
+//!
+//! Nobody touches a free extent, so its frames can go at once, from any context.
+//!
+//! Invariant: its addresses are used again only after all cores have flushed their translations.
+
+use crate::memory::address_space::{FRAME, Protection, next_entry};
+use crate::memory::allocators::buddy::Buddy;
+use crate::memory::frames::Purpose;
+use crate::memory::layout::{BIG_PAGE_BYTES, HEAP_BASE, PAGE_BYTES};
+use crate::memory::owner::{Memory, allocate_table, unused_bytes, with};
+use crate::memory::{MemoryError, cores};
+use core::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
+use rayos_base::fixed::Vec;
+use rayos_base::late::Late;
+use rayos_base::sync::IrqLock;
+
+/// Below that, a big page is too much to leave half used.
+const SMALL_MACHINE_BYTES: u64 = 96 << 20;
+const SMALL_EXTENT_BYTES: u64 = 256 << 10;
+const BIG_FRAMES: u64 = BIG_PAGE_BYTES / PAGE_BYTES;
+
+struct Addresses {
+    unused: Buddy<'static>,
+    /// Unmapped, but maybe still cached.
+    stale: Buddy<'static>,
+}
+
+static ADDRESSES: IrqLock<Late<Addresses>> = IrqLock::new(Late::new());
+static EXTENT_BYTES: AtomicUsize = AtomicUsize::new(0);
+static MAPPED_BYTES: AtomicU64 = AtomicU64::new(0);
+
+pub fn start(span_bytes: usize, total_bytes: u64) -> Result<(), MemoryError> {
+    let extent = if total_bytes < SMALL_MACHINE_BYTES {
+        SMALL_EXTENT_BYTES
+    } else {
+        BIG_PAGE_BYTES
+    };
+    EXTENT_BYTES.store(extent as usize, Relaxed);
+    let count = span_bytes / extent_bytes();
+    let table = || allocate_table(Buddy::words_for(count)).map(Buddy::new);
+    let (mut unused, stale) = (table()?, table()?);
+    unused.mark(0..count, true);
+    ADDRESSES.with(|it| it.set(Addresses { unused, stale }));
+    if extent == SMALL_EXTENT_BYTES {
+        // Page tables are never freed. Made on demand, one would lie in every 2 MiB that the heap gives back.
+        for address in (HEAP_BASE..HEAP_BASE + total_bytes / 4 * 3).step_by(BIG_PAGE_BYTES as usize)
+        {
+            with(|memory| memory.space.prepare(&mut memory.frames, address)).transpose()?;
+        }
+    }
+    Ok(())
+}
+
+pub fn extent_bytes() -> usize {
+    EXTENT_BYTES.load(Relaxed)
+}
+
+pub fn mapped_bytes() -> u64 {
+    MAPPED_BYTES.load(Relaxed)
+}
+
+fn with_addresses<R>(body: impl FnOnce(&mut Addresses) -> R) -> Option<R> {
+    ADDRESSES.with(|it| it.as_mut().map(body))
+}
+
+fn take(from: &mut Buddy<'_>, count: usize) -> Option<usize> {
+    let first = from.lowest_run(count)?;
+    from.mark(first..first + count, false);
+    Some(first)
+}
+
+/// Maps whole extents; returns their address.
+pub fn map(bytes: usize) -> Option<usize> {
+    if bytes as u64 > unused_bytes() {
+        return None;
+    }
+    let first = with_addresses(|it| take(&mut it.unused, bytes / extent_bytes()))??;
+    let start = HEAP_BASE as usize + first * extent_bytes();
+    MAPPED_BYTES.fetch_add(bytes as u64, Relaxed);
+    let (mut next, end) = (start as u64, (start + bytes) as u64);
+    while next < end {
+        let Some(Ok(mapped)) = with(|memory| map_page(memory, next)) else {
+            (start..start + bytes)
+                .step_by(extent_bytes())
+                .for_each(unmap);
+            return None;
+        };
+        next += mapped;
+    }
+    Some(start)
+}
+
+/// Maps a big page if it can; returns the size.
+fn map_page(Memory { frames, space, .. }: &mut Memory, address: u64) -> Result<u64, MemoryError> {
+    if extent_bytes() as u64 == BIG_PAGE_BYTES
+        && address.is_multiple_of(BIG_PAGE_BYTES)
+        && let Ok(run) = frames.allocate_run(BIG_FRAMES, BIG_PAGE_BYTES, Purpose::Heap)
+    {
+        match space.map_big(frames, address, run, Protection::Write) {
+            Ok(()) => return Ok(BIG_PAGE_BYTES),
+            // Small pages were here before, and their table stays.
+            Err(_) => frames.free(run, BIG_FRAMES, Purpose::Heap),
+        }
+    }
+    let frame = frames.allocate(Purpose::Heap)?;
+    let mapped = space.map(frames, address, frame, Protection::Write);
+    mapped
+        .map(|()| PAGE_BYTES)
+        .inspect_err(|_| frames.free(frame, 1, Purpose::Heap))
+}
+
+pub fn unmap(start: usize) {
+    let mut pages = start as u64..(start + extent_bytes()) as u64;
+    while let Some((entry, bytes)) = next_entry(&mut pages) {
+        let frame = entry.swap(0, Relaxed) & FRAME;
+        with(|memory| memory.frames.free(frame, bytes / PAGE_BYTES, Purpose::Heap));
+    }
+    MAPPED_BYTES.fetch_sub(extent_bytes() as u64, Relaxed);
+    let index = (start - HEAP_BASE as usize) / extent_bytes();
+    with_addresses(|it| it.stale.mark(index..index + 1, true));
+}
+
+pub fn reuse_addresses() {
+    loop {
+        let mut batch = Vec::<usize, 256>::new();
+        while !batch.is_full()
+            && let Some(Some(index)) = with_addresses(|it| take(&mut it.stale, 1))
+        {
+            let _ = batch.push(index);
+        }
+        if batch.is_empty() {
+            return;
+        }
+        cores::flush_translations();
+        for &index in &batch {
+            with_addresses(|it| it.unused.mark(index..index + 1, true));
+        }
+    }
+}

@@ -1,0 +1,307 @@
+//! The kernel heap: a cache for each core, slabs, and TLSF for large blocks.
+//!
+//! It starts empty and maps memory when it runs out. A share of the frames is reserved for it; what it takes beyond
+//! that goes back once it is free again.
+//!
+//! Invariant: a core's lock is taken before the shared one, and neither is held while pages are mapped.
+
+pub(super) mod check;
+mod extents;
+pub(super) mod recording;
+
+pub(super) use extents::{extent_bytes, mapped_bytes};
+
+use super::allocators::fit::Search;
+use super::allocators::slab::{Blocks, CLASSES, Cache, Slabs};
+use super::control::PoolView;
+use super::heap_samples::{on_allocated, on_freed, set_heap};
+use super::layout::{BIG_PAGE_BYTES, HEAP_BASE};
+use super::{MemoryError, cores, owner};
+use core::alloc::{GlobalAlloc, Layout};
+use core::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use rayos_base::late::Late;
+use rayos_base::limits::{CORES_MAX, HEAP_BYTES_MAX};
+use rayos_base::memory_settings::{HeapDebug, MemorySettings};
+use rayos_base::metric::Counter;
+use rayos_base::sync::IrqLock;
+
+/// However large the heap is, nobody else takes the last frames; allocations that cannot be refused need them.
+const LAST_RESERVE_BYTES: u64 = 2 << 20;
+/// `free_bytes` leaves so much to devices and stacks.
+const OTHERS_BYTES: u64 = 1 << 20;
+/// The heap shrinks once so many extents' worth of memory has been freed.
+const SHRINK_EXTENTS: usize = 4;
+
+#[repr(align(64))]
+struct Local {
+    cache: Cache,
+    /// Not yet added to `Shared::used_bytes`.
+    used_bytes: isize,
+}
+
+struct Shared {
+    slabs: Slabs<'static>,
+    used_bytes: isize,
+    high_water_bytes: isize,
+    /// The least that was free since the heap last shrank.
+    low_water_bytes: usize,
+}
+
+static LOCALS: [IrqLock<Local>; CORES_MAX] = [const {
+    IrqLock::new(Local {
+        cache: Cache::EMPTY,
+        used_bytes: 0,
+    })
+}; CORES_MAX];
+static SHARED: IrqLock<Late<Shared>> = IrqLock::new(Late::new());
+static FREE_BYTES: AtomicU64 = AtomicU64::new(0);
+static RESERVED_BYTES: AtomicU64 = AtomicU64::new(0);
+static SHARE_BYTES: AtomicU64 = AtomicU64::new(0);
+static HAS_SURPLUS: AtomicBool = AtomicBool::new(false);
+static IS_DEBUGGED: AtomicBool = AtomicBool::new(false);
+static REFUSED: Counter = Counter::new();
+
+struct KernelHeap;
+
+#[global_allocator]
+static HEAP: KernelHeap = KernelHeap;
+
+pub(super) fn start(total_bytes: u64, settings: &MemorySettings) -> Result<(), MemoryError> {
+    // Addresses fragment too, so there are more of them than memory.
+    let span = (2 * total_bytes).clamp(256 << 20, HEAP_BYTES_MAX as u64) as usize;
+    extents::start(span, total_bytes)?;
+    let edges = owner::allocate_table(Blocks::words_for(span))?;
+    let slabs = Slabs::new(Blocks::new(HEAP_BASE as usize, edges));
+    SHARED.with(|shared| {
+        shared.set(Shared {
+            slabs,
+            used_bytes: 0,
+            high_water_bytes: 0,
+            low_water_bytes: 0,
+        })
+    });
+    let share = share_of(total_bytes, owner::free_bytes(), settings);
+    SHARE_BYTES.store(share, Relaxed);
+    set_heap(share);
+    rayos_base::heap::register(free_bytes);
+    keep_frames();
+    match settings.heap_debug {
+        HeapDebug::Off => return Ok(()),
+        HeapDebug::Check => check::start()?,
+        HeapDebug::Trace => recording::start(total_bytes)?,
+    }
+    IS_DEBUGGED.store(true, Relaxed);
+    Ok(())
+}
+
+/// In a small machine it does not depend on the size of the kernel, so that tables keep their sizes.
+fn share_of(total: u64, free: u64, settings: &MemorySettings) -> u64 {
+    const CLUSTER_NODE_BYTES: u64 = 30 << 20;
+    const USUAL_BYTES_MAX: u64 = 1 << 30;
+    let usual = (free / 4).clamp(CLUSTER_NODE_BYTES.min(total / 3), USUAL_BYTES_MAX);
+    let wanted = settings.heap_bytes.unwrap_or(usual);
+    wanted.min(free / 4 * 3).min(HEAP_BYTES_MAX as u64 / 2) / BIG_PAGE_BYTES * BIG_PAGE_BYTES
+}
+
+pub(super) fn share_bytes() -> u64 {
+    SHARE_BYTES.load(Relaxed)
+}
+
+pub fn set_reserved_bytes(bytes: u64) {
+    // Whole mebibytes change rarely, so most calls take no lock.
+    if RESERVED_BYTES.swap(bytes, Relaxed) >> 20 != bytes >> 20 {
+        keep_frames();
+    }
+}
+
+/// Keeps containers and virtual machines from the frames that the heap may need.
+fn keep_frames() {
+    let margin = LAST_RESERVE_BYTES + RESERVED_BYTES.load(Relaxed) + extent_bytes() as u64;
+    owner::with(|memory| memory.frames.keep_for_heap(share_bytes(), margin));
+}
+
+/// Its free blocks and what it can still map, less what is reserved. Takes no lock.
+pub fn free_bytes() -> u64 {
+    let frames = owner::unused_bytes().saturating_sub(OTHERS_BYTES);
+    let free = FREE_BYTES.load(Relaxed) + (frames & !(extent_bytes() as u64 - 1));
+    free.saturating_sub(RESERVED_BYTES.load(Relaxed))
+}
+
+/// Would `shrink` be of use to others?
+pub(super) fn has_surplus() -> bool {
+    HAS_SURPLUS.load(Relaxed)
+}
+
+fn with_shared<R>(body: impl FnOnce(&mut Shared) -> R) -> Option<R> {
+    SHARED.with(|shared| {
+        let shared = shared.as_mut()?;
+        let result = body(shared);
+        let free = shared.slabs.blocks.free_bytes();
+        FREE_BYTES.store(free as u64, Relaxed);
+        shared.high_water_bytes = shared.high_water_bytes.max(shared.used_bytes);
+        shared.low_water_bytes = shared.low_water_bytes.min(free);
+        if free - shared.low_water_bytes >= SHRINK_EXTENTS * extent_bytes()
+            && mapped_bytes() > share_bytes()
+        {
+            HAS_SURPLUS.store(true, Relaxed);
+        }
+        Some(result)
+    })
+}
+
+impl Local {
+    #[inline(never)]
+    fn with_slabs<R>(
+        &mut self,
+        layout: Layout,
+        body: impl FnOnce(&mut Slabs<'_>) -> R,
+    ) -> Option<R> {
+        with_shared(|shared| {
+            shared.used_bytes += core::mem::take(&mut self.used_bytes);
+            let result = body(&mut shared.slabs);
+            // SAFETY: there are no other slabs.
+            unsafe { self.cache.balance(&mut shared.slabs, layout) };
+            result
+        })
+    }
+}
+
+/// Returns 0 if there is no memory. A thread that moves meanwhile uses another core's cache, under its lock.
+#[inline]
+fn allocate(layout: Layout) -> usize {
+    let found = LOCALS[cores::index()].with(|local| {
+        let cached = local.cache.take(layout);
+        let address =
+            cached.or_else(|| local.with_slabs(layout, |slabs| slabs.allocate(layout))?)?;
+        local.used_bytes += layout.size() as isize;
+        Some(address)
+    });
+    found.unwrap_or_else(|| grow(layout))
+}
+
+#[cold]
+fn grow(layout: Layout) -> usize {
+    let extent = extent_bytes();
+    let padding = if layout.align() > extent {
+        layout.align()
+    } else {
+        0
+    };
+    let bytes = (layout.size() + padding).next_multiple_of(extent);
+    let mapped = extents::map(bytes).or_else(|| {
+        // The frames of several free blocks may add up to enough.
+        (bytes as u64 <= FREE_BYTES.load(Relaxed) + owner::unused_bytes()).then_some(())?;
+        unmap_free(usize::MAX);
+        HAS_SURPLUS.store(true, Relaxed);
+        extents::map(bytes)
+    });
+    let found = with_shared(|shared| {
+        if let Some(start) = mapped {
+            // SAFETY: the range was just mapped for the heap.
+            unsafe { shared.slabs.blocks.free(start, bytes) };
+        }
+        // TLSF may overlook a block that fits exactly. Slabs are far smaller than an extent.
+        let slabs = &mut shared.slabs;
+        let exact = |slabs: &mut Slabs<'_>| {
+            mapped.and_then(|_| slabs.blocks.allocate(layout, Search::Best))
+        };
+        let address = slabs.allocate(layout).or_else(|| exact(slabs))?;
+        shared.used_bytes += layout.size() as isize;
+        Some(address)
+    });
+    found.flatten().unwrap_or_else(|| {
+        REFUSED.increment();
+        0
+    })
+}
+
+/// # Safety
+///
+/// The block must come from `allocate` with this layout, and the caller gives it up.
+#[inline]
+unsafe fn free(address: usize, layout: Layout) {
+    // SAFETY: by the contract.
+    LOCALS[cores::index()].with(|local| unsafe {
+        if !local.cache.maybe_put(address, layout) {
+            local.with_slabs(layout, |slabs| slabs.free(address, layout));
+        }
+        local.used_bytes -= layout.size() as isize;
+    });
+}
+
+/// Returns the number of extents.
+fn unmap_free(count_max: usize) -> usize {
+    // Each cached object could hold an extent.
+    for (local, index) in LOCALS
+        .iter()
+        .flat_map(|local| (0..CLASSES).map(move |index| (local, index)))
+    {
+        local.with(|local| {
+            // SAFETY: there are no other slabs.
+            with_shared(|shared| unsafe { local.cache.resize(&mut shared.slabs, index, 0) })
+        });
+    }
+    let extent = Layout::from_size_align(extent_bytes(), extent_bytes()).ok();
+    let take = || with_shared(|shared| shared.slabs.blocks.allocate(extent?, Search::Best))?;
+    core::iter::from_fn(take)
+        .take(count_max)
+        .inspect(|start| extents::unmap(*start))
+        .count()
+}
+
+/// Gives free extents back. It waits for all cores, so it runs as a job.
+pub(super) fn shrink() {
+    const EXTENTS_A_JOB: usize = 512;
+    let is_done = unmap_free(EXTENTS_A_JOB) < EXTENTS_A_JOB;
+    with_shared(|shared| shared.low_water_bytes = usize::MAX);
+    HAS_SURPLUS.store(!is_done, Relaxed);
+    extents::reuse_addresses();
+}
+
+/// Bytes in use, their maximum, and refused allocations.
+pub(super) fn usage() -> (u64, u64, u64) {
+    let local: isize = LOCALS
+        .iter()
+        .map(|it| it.with(|it| core::mem::take(&mut it.used_bytes)))
+        .sum();
+    let both = with_shared(|shared| {
+        shared.used_bytes += local;
+        (shared.used_bytes, shared.high_water_bytes)
+    });
+    let (used, high_water) = both.unwrap_or_default();
+    (used as u64, high_water.max(used) as u64, REFUSED.get())
+}
+
+pub(super) fn pools() -> impl Iterator<Item = PoolView> {
+    (0..CLASSES)
+        .filter_map(|index| with_shared(|shared| PoolView::of("heap", &shared.slabs.pools[index])))
+}
+
+// SAFETY: slabs and blocks hand out each byte once, under locks; the debug mode is chosen before the first call.
+unsafe impl GlobalAlloc for KernelHeap {
+    #[inline(never)]
+    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        let address = match IS_DEBUGGED.load(Relaxed) {
+            false => allocate(layout),
+            true if check::is_on() => check::allocate(layout),
+            true => recording::note(allocate(layout), Some(layout)),
+        };
+        if address != 0 {
+            on_allocated(address as u64, layout.size() as u64);
+        }
+        address as *mut u8
+    }
+
+    #[inline(never)]
+    unsafe fn dealloc(&self, place: *mut u8, layout: Layout) {
+        on_freed(place as u64);
+        // SAFETY: by the contract of the trait.
+        unsafe {
+            match IS_DEBUGGED.load(Relaxed) {
+                false => free(place as usize, layout),
+                true if check::is_on() => check::free(place as usize, layout),
+                true => free(recording::note(place as usize, None), layout),
+            }
+        }
+    }
+}

@@ -1,0 +1,44 @@
+//! `heap-debug=trace`: records the calls of the heap from boot on.
+//!
+//! Limits: the recording takes 1/32 of the memory, and ends when that is full.
+
+use crate::memory::MemoryError;
+use crate::memory::allocators::trace::event;
+use crate::memory::layout::DIRECT_BASE;
+use crate::memory::owner::allocate_table;
+use core::alloc::Layout;
+use rayos_base::late::Late;
+use rayos_base::sync::IrqLock;
+
+const MEMORY_OVER_RECORDING: u64 = 32;
+const BYTES_MAX: u64 = 256 << 20;
+
+/// The events, and how many there are.
+static EVENTS: IrqLock<Late<(&mut [u64], usize)>> = IrqLock::new(Late::new());
+
+pub fn start(total_bytes: u64) -> Result<(), MemoryError> {
+    let table = allocate_table(BYTES_MAX.min(total_bytes / MEMORY_OVER_RECORDING) as usize / 8)?;
+    EVENTS.with(|events| events.set((table, 0)));
+    Ok(())
+}
+
+/// Returns the address.
+#[cold]
+pub fn note(address: usize, allocated: Option<Layout>) -> usize {
+    EVENTS.with(|events| {
+        let (table, count) = events.as_mut().filter(|_| address != 0)?;
+        *table.get_mut(*count)? = event(address, allocated);
+        *count += 1;
+        Some(())
+    });
+    address
+}
+
+/// The physical address of the events, and their number.
+pub fn place() -> Option<(u64, usize)> {
+    EVENTS.with(|events| {
+        events
+            .as_ref()
+            .map(|(table, count)| (table.as_ptr() as u64 - DIRECT_BASE, *count))
+    })
+}

@@ -1,0 +1,97 @@
+//! The segments of the kernel image, as placed by the linker script.
+
+use super::address_space::Protection;
+use rayos_base::boot_inputs::Measured;
+use rayos_base::symbols::{self, HEADER_BYTES};
+
+unsafe extern "C" {
+    static __rodata_start: u8;
+    static __rodata_file_end: u8;
+    static __rodata_end: u8;
+    static __text_start: u8;
+    static __text_file_end: u8;
+    static __text_end: u8;
+    static __data_start: u8;
+    static __data_file_end: u8;
+    static __data_end: u8;
+    static __symbols_start: u8;
+    static __symbols_end: u8;
+}
+
+/// The beginning of the space for the symbols, which xtask fills in after linking. The linker
+/// script adds the rest, as the kernel's size demands.
+#[used]
+#[unsafe(link_section = ".rayos_symbols")]
+static HEADER: [u8; HEADER_BYTES] = symbols::unfilled();
+
+/// The symbols in memory. They are read through linker symbols, because the compiler
+/// assumes that `HEADER` still has its initial value.
+pub fn symbols() -> &'static [u8] {
+    // SAFETY: both names frame the section, which is mapped and never written.
+    unsafe { between(&raw const __symbols_start, &raw const __symbols_end) }
+}
+
+/// The loaded part of the read-only segments, by ascending address.
+pub fn code() -> [&'static [u8]; 2] {
+    // SAFETY: each pair frames what was loaded of a segment, which is never written.
+    unsafe {
+        [
+            between(&raw const __rodata_start, &raw const __rodata_file_end),
+            between(&raw const __text_start, &raw const __text_file_end),
+        ]
+    }
+}
+
+/// Measures the loaded part of the writable segment. Must be called before any variable
+/// with a non-zero initial value is written.
+pub fn measure_data() -> Measured {
+    // SAFETY: the names frame what was loaded of the segment. The slice does not outlive this
+    // call, and until it returns, this core alone runs and only uses its stack.
+    Measured::of(unsafe { between(&raw const __data_start, &raw const __data_file_end) })
+}
+
+/// # Safety
+///
+/// The two linker symbols must enclose mapped bytes that are not written meanwhile.
+unsafe fn between(start: *const u8, end: *const u8) -> &'static [u8] {
+    // SAFETY: as the caller promises.
+    unsafe { core::slice::from_raw_parts(start, end as usize - start as usize) }
+}
+
+#[derive(Clone, Copy)]
+pub struct Segment {
+    pub name: &'static str,
+    pub start: u64,
+    pub end: u64,
+    pub protection: Protection,
+}
+
+/// The three segments; each has its own protection.
+pub fn segments() -> [Segment; 3] {
+    let segment = |name, start: *const u8, end: *const u8, protection| Segment {
+        name,
+        start: start as u64,
+        end: end as u64,
+        protection,
+    };
+    [
+        segment(
+            "rodata",
+            &raw const __rodata_start,
+            &raw const __rodata_end,
+            Protection::Read,
+        ),
+        segment(
+            "text",
+            &raw const __text_start,
+            &raw const __text_end,
+            Protection::Execute,
+        ),
+        segment(
+            "data",
+            &raw const __data_start,
+            &raw const __data_end,
+            Protection::Write,
+        ),
+    ]
+}

@@ -1,0 +1,172 @@
+//! Stacks and memories of compiled programs.
+//!
+//! Mapping them takes far longer than a small program runs, so a few are kept for the next instance.
+//!
+//! Limits: `SPARES_MAX` of each kind, of `SPARE_BYTES_MAX` at most.
+//! Invariant: a program's memory begins as zeroes, and nothing is mapped between its end and the end of its area.
+
+use super::MemoryError;
+use super::address_space::translate;
+use super::layout::PAGE_BYTES;
+use super::programs::{extend, forget_translations, is_lost, release, reserve, withdraw};
+use alloc::boxed::Box;
+use alloc::string::{String, ToString};
+use rayos_base::fixed::Vec;
+use rayos_base::sync::IrqLock;
+use wasmtime::{Error, LinearMemory, MemoryCreator, MemoryType};
+
+/// Below a stack, so that nothing else is hit.
+const STACK_GUARD_BYTES: u64 = 64 << 10;
+const SPARES_MAX: usize = 4;
+/// A small program in Rust has 1.1 MiB.
+const SPARE_BYTES_MAX: u64 = 3 << 19;
+
+type Spares = IrqLock<Vec<Area, SPARES_MAX>>;
+
+static STACKS: Spares = IrqLock::new(Vec::new());
+static MEMORIES: Spares = IrqLock::new(Vec::new());
+
+/// `capacity` bytes from `start` on, with a guard on each side. The first `mapped` of them have memory.
+#[derive(Clone, Copy)]
+struct Area {
+    start: u64,
+    mapped: u64,
+    capacity: u64,
+    guard: u64,
+}
+
+/// An area in use, and where it goes afterwards.
+struct Lease(Area, &'static Spares);
+
+impl Lease {
+    fn new(
+        spares: &'static Spares,
+        (bytes, capacity, guard): (u64, u64, u64),
+        is_cleared: bool,
+    ) -> Result<Self, MemoryError> {
+        let spare = spares.with(|spares| {
+            let all = spares.iter().enumerate();
+            let alike = all.filter(|(_, it)| (it.capacity, it.guard) == (capacity, guard));
+            let (index, _) = alike.min_by_key(|(_, it)| it.mapped.abs_diff(bytes))?;
+            spares.remove(index)
+        });
+        let area = match spare {
+            Some(area) => area,
+            None => Area {
+                start: reserve(capacity + 2 * guard)? + guard,
+                mapped: 0,
+                capacity,
+                guard,
+            },
+        };
+        let mut lease = Self(area, spares);
+        lease.resize(bytes)?;
+        // Another core may have changed these addresses since this one's slice began.
+        forget_translations();
+        if is_cleared {
+            lease.clear(area.mapped.min(bytes));
+        }
+        Ok(lease)
+    }
+
+    fn resize(&mut self, bytes: u64) -> Result<(), MemoryError> {
+        let Area {
+            start,
+            mapped,
+            capacity,
+            ..
+        } = self.0;
+        if bytes > capacity {
+            return Err(MemoryError::NotMapped(start + capacity));
+        }
+        if bytes < mapped {
+            withdraw(start + bytes..start + mapped);
+        } else if bytes > mapped {
+            // Faults are handled on the stack, so that has to stay.
+            extend(
+                start + mapped,
+                bytes - mapped,
+                core::ptr::eq(self.1, &MEMORIES),
+            )
+            .inspect_err(|_| withdraw(start + mapped..start + bytes))?;
+        }
+        self.0.mapped = bytes;
+        Ok(())
+    }
+
+    /// Pages that were never written are zeroes still. The processor marks the others, and nobody removes the mark.
+    fn clear(&mut self, bytes: u64) {
+        for page in (self.0.start..self.0.start + bytes).step_by(PAGE_BYTES as usize) {
+            if translate(page).is_none_or(|it| it.is_dirty) {
+                // SAFETY: the page is writable, if need be after a fault, and no program has it now.
+                unsafe { core::ptr::write_bytes(page as *mut u8, 0, PAGE_BYTES as usize) };
+            }
+        }
+    }
+}
+
+impl Drop for Lease {
+    fn drop(&mut self) {
+        let Self(area, spares) = *self;
+        if area.mapped > SPARE_BYTES_MAX
+            || is_lost(area.start)
+            || spares.with(|spares| spares.push(area)).is_err()
+        {
+            release(area.start - area.guard);
+        }
+    }
+}
+
+/// An area of its own, with a guard below.
+pub fn stack(bytes: usize) -> Result<Box<dyn AsMut<[u8]> + Send>, MemoryError> {
+    let sizes = (bytes as u64, bytes as u64, STACK_GUARD_BYTES);
+    Ok(Box::new(Lease::new(&STACKS, sizes, false)?))
+}
+
+impl AsMut<[u8]> for Lease {
+    fn as_mut(&mut self) -> &mut [u8] {
+        // SAFETY: these bytes are mapped and writable, and only the lease reaches them.
+        unsafe { core::slice::from_raw_parts_mut(self.0.start as *mut u8, self.0.mapped as usize) }
+    }
+}
+
+pub(super) struct Creator;
+
+// SAFETY: by this file's invariant; the reservation and the guard are those that compiled code relies on.
+unsafe impl MemoryCreator for Creator {
+    fn new_memory(
+        &self,
+        _: MemoryType,
+        bytes: usize,
+        _: Option<usize>,
+        reserved: Option<usize>,
+        guard: usize,
+    ) -> Result<Box<dyn LinearMemory>, String> {
+        let sizes = (bytes as u64, reserved.unwrap_or(bytes) as u64, guard as u64);
+        let lease = Lease::new(&MEMORIES, sizes, true).map_err(|error| error.to_string())?;
+        Ok(Box::new(lease))
+    }
+}
+
+// SAFETY: it never moves, and it grows by whole pages of zeroes.
+unsafe impl LinearMemory for Lease {
+    fn byte_size(&self) -> usize {
+        self.0.mapped as usize
+    }
+
+    fn byte_capacity(&self) -> usize {
+        self.0.capacity as usize
+    }
+
+    fn grow_to(&mut self, bytes: usize) -> Result<(), Error> {
+        self.resize(bytes as u64).map_err(failed)
+    }
+
+    fn as_ptr(&self) -> *mut u8 {
+        self.0.start as *mut u8
+    }
+}
+
+fn failed(error: MemoryError) -> Error {
+    Error::msg(error.to_string())
+}

@@ -1,0 +1,138 @@
+//! Loads compiled programs: trusted code that becomes a part of the kernel.
+//!
+//! The functions `wasmtime_...` are those that Wasmtime asks of a platform (`vm/sys/custom/capi.rs` there). They are found
+//! by their names.
+
+use super::address_space::Protection;
+use super::instances::Creator;
+use super::programs::{provide, release, reserve};
+use alloc::sync::Arc;
+use core::ptr::null_mut;
+use raw_cpuid::CpuId;
+use rayos_base::digest::{Digest, Hashed};
+use spin::Once;
+use wasmtime::{Config, Engine, Error, Module};
+
+/// What a program's own calls may take of its stack; the rest is for the kernel's functions and interrupts.
+const OWN_STACK_PART: usize = 2;
+
+/// An engine whose programs have stacks of that size. The settings are those of `crates/compiler`.
+pub fn engine(stack_bytes: usize) -> Result<Engine, Error> {
+    let mut config = Config::new();
+    config
+        .memory_init_cow(false)
+        .debug_symbols(false)
+        .wasm_backtrace_max_frames(None)
+        .max_wasm_stack(stack_bytes / OWN_STACK_PART)
+        .with_host_memory(Arc::new(Creator));
+    // SAFETY: no function that programs call has a floating point number as argument or result, and the answers about the
+    // processor are its own.
+    unsafe {
+        config.x86_float_abi_ok(true);
+        config.detect_host_feature(has_feature);
+    }
+    Engine::new(&config)
+}
+
+fn has_feature(name: &str) -> Option<bool> {
+    let cpuid = CpuId::new();
+    let features = cpuid.get_feature_info()?;
+    match name {
+        "sse3" => Some(features.has_sse3()),
+        "ssse3" => Some(features.has_ssse3()),
+        "sse4.1" => Some(features.has_sse41()),
+        "sse4.2" => Some(features.has_sse42()),
+        "popcnt" => Some(features.has_popcnt()),
+        _ => None,
+    }
+}
+
+/// Loads code that has this digest, which must be that of a trusted compiler's output.
+///
+/// The second module is the trap that the compiler appends to every program; it is loaded once.
+pub fn load(
+    engine: &Engine,
+    code: Hashed<'_>,
+    trusted: &Digest,
+) -> Result<(Module, &'static Module), Error> {
+    static TRAP: Once<Module> = Once::new();
+    if code.digest() != *trusted {
+        return Err(Error::msg("the code is not the one that is trusted"));
+    }
+    let parts = code.bytes().split_last_chunk().and_then(|(both, length)| {
+        let length = u32::from_le_bytes(*length) as usize;
+        both.split_at_checked(both.len().checked_sub(length)?)
+            .filter(|_| length > 0)
+    });
+    let (own, trap) = parts
+        .ok_or_else(|| Error::msg("the code is for another version of RayOS; compile it again"))?;
+    // SAFETY: a compiler that is trusted has made it, and it has not changed since.
+    let module = |bytes| unsafe { Module::deserialize(engine, bytes) };
+    Ok((module(own)?, TRAP.try_call_once(|| module(trap))?))
+}
+
+const WRITABLE: u32 = 2;
+const EXECUTABLE: u32 = 4;
+
+/// 0, or 1 for an error.
+fn protect(start: *mut u8, bytes: usize, flags: u32) -> i32 {
+    let protection = match flags {
+        _ if flags & EXECUTABLE != 0 => Protection::Execute,
+        _ if flags & WRITABLE != 0 => Protection::Write,
+        _ => Protection::Read,
+    };
+    provide(start as u64, bytes as u64, protection)
+        .is_err()
+        .into()
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn wasmtime_mmap_new(bytes: usize, flags: u32, place: &mut *mut u8) -> i32 {
+    let Ok(start) = reserve(bytes as u64) else {
+        return 1;
+    };
+    *place = start as *mut u8;
+    // Without any right, only the addresses are wanted.
+    if flags != 0 && protect(*place, bytes, flags) != 0 {
+        release(start);
+        return 1;
+    }
+    0
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn wasmtime_munmap(start: *mut u8, _bytes: usize) -> i32 {
+    release(start as u64);
+    0
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn wasmtime_mprotect(start: *mut u8, bytes: usize, flags: u32) -> i32 {
+    protect(start, bytes, flags)
+}
+
+/// Only for pools of instances and for images, which are not used.
+#[unsafe(no_mangle)]
+extern "C" fn wasmtime_mmap_remap(_start: *mut u8, _bytes: usize, _flags: u32) -> i32 {
+    1
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn wasmtime_page_size() -> usize {
+    super::layout::PAGE_BYTES as usize
+}
+
+/// Memory is never shared between programs, so there are no images.
+#[unsafe(no_mangle)]
+extern "C" fn wasmtime_memory_image_new(_: *const u8, _: usize, image: &mut *mut u8) -> i32 {
+    *image = null_mut();
+    0
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn wasmtime_memory_image_map_at(_: *mut u8, _: *mut u8, _: usize) -> i32 {
+    1
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn wasmtime_memory_image_free(_: *mut u8) {}

@@ -1,0 +1,241 @@
+//! Compresses and moves the memory of compiled programs while they run.
+//!
+//! The entry of a page is present, or leaving (its frame is being copied), or stored (it holds a compressed page). Sweeps
+//! and the owner change it by compare-and-swap, so nobody waits for a thread that was preempted, and all long work runs
+//! with interrupts on. A fault on a leaving page takes it back.
+//!
+//! Invariants: a frame is copied only after all cores have forgotten it; only the owner changes a stored entry.
+
+use super::address_space::{FRAME, next_entry, translate};
+use super::compression::{self, Compressor, PageBytes, Stored};
+use super::frames::Purpose;
+use super::layout::{PAGE_BYTES, PROGRAMS_BASE, STACKS_BASE, to_direct};
+use super::owner::{free_bytes, with};
+use super::sweep::{ACCESSED, Aim, BATCH_MAX, INCOMPRESSIBLE, SEEN_MAX, Swept, aged};
+use super::{MemoryError, cores, physical, programs};
+use core::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
+use rayos_base::fixed::Vec;
+use rayos_base::memory_settings::CompressionLevel;
+use x86_64::instructions::interrupts;
+
+const PRESENT: u64 = 1;
+/// Of an entry that is not present; the compressed page is in the bits above.
+const STORED: u64 = 2;
+/// Present, writable and not executable.
+const DATA: u64 = 0b11 | 1 << 63;
+/// Sweeps leave all other pages alone.
+const MOVABLE: u64 = 1 << 53;
+const SINK: u64 = 1 << 54;
+/// A page that comes back counts as written, so that it is cleared for the next program.
+const RETURNED: u64 = DATA | MOVABLE | 1 << 6;
+/// Faults keep so much free, for devices and for programs that are being ended.
+pub(super) const FAULT_FLOOR_BYTES: u64 = 2 << 20;
+/// More than that, so that programs are refused new memory before they lose what they have.
+pub(super) const GROWTH_FLOOR_BYTES: u64 = 4 << 20;
+
+static IS_COMPRESSING: AtomicBool = AtomicBool::new(false);
+/// Where the next one who needs room sweeps on.
+static HAND: AtomicU64 = AtomicU64::new(0);
+static BATCHES: AtomicU64 = AtomicU64::new(0);
+
+#[repr(align(4096))]
+struct Sink([AtomicU64; 512]);
+
+/// Takes the last accesses of programs that have lost their memory; the kernel cannot abandon a copy in the middle.
+static SINK_PAGE: Sink = Sink([const { AtomicU64::new(0) }; 512]);
+
+pub(super) fn set_compressing(is_on: bool) {
+    IS_COMPRESSING.store(is_on, SeqCst);
+}
+
+pub fn is_compressing() -> bool {
+    IS_COMPRESSING.load(SeqCst)
+}
+
+/// Maps a page of zeroes that sweeps may take.
+pub(super) fn map_movable(address: u64) -> Result<(), MemoryError> {
+    let taken = with(|memory| {
+        let entry = memory.space.prepare(&mut memory.frames, address)?;
+        Ok((
+            entry,
+            memory.frames.allocate_movable(super::cores::index())?,
+        ))
+    });
+    let (entry, frame) = taken.unwrap_or(Err(MemoryError::NoUsableMemory))?;
+    physical::zero(frame, PAGE_BYTES);
+    entry.store(frame | DATA | MOVABLE | ACCESSED, SeqCst);
+    Ok(())
+}
+
+/// Frees what an entry holds, after it was taken out of its table.
+pub(super) fn release(entry: u64) {
+    if entry & (PRESENT | STORED) == STORED {
+        // SAFETY: the entry was its only owner.
+        drop(unsafe { Stored::from_bits(entry >> 2) });
+    } else if entry & (PRESENT | SINK) != PRESENT | SINK {
+        with(|memory| memory.frames.free(entry & FRAME, 1, Purpose::Programs));
+    }
+}
+
+fn maybe_replace(entry: &AtomicU64, old: u64, new: u64) -> bool {
+    entry.compare_exchange(old, new, SeqCst, SeqCst).is_ok()
+}
+
+pub(super) fn sweep(aim: Aim, from: u64) -> Swept {
+    // Tells this batch from a later one that takes the same page and frame; it uses the bits around the frame.
+    let number = BATCHES.fetch_add(1, SeqCst);
+    let ticket = (number & 0x3ff) << 2 | number >> 10 << 52;
+    let highest = with(|memory| memory.frames.highest_free(None))
+        .flatten()
+        .unwrap_or(0);
+    let mut pages = PROGRAMS_BASE + from..STACKS_BASE;
+    let (mut swept, mut batch) = (Swept::default(), Vec::<_, BATCH_MAX>::new());
+    while swept.seen < SEEN_MAX
+        && batch.len() < aim.batch()
+        && let Some((entry, _)) = next_entry(&mut pages)
+    {
+        let old = entry.load(SeqCst);
+        if old & (PRESENT | MOVABLE) != PRESENT | MOVABLE {
+            continue;
+        }
+        swept.seen += 1;
+        let (kept, is_taken) = match aim {
+            Aim::Compress { age, .. } => aged(old, age),
+            Aim::Compact => (old, old & FRAME < highest),
+        };
+        let new = if is_taken { old & FRAME | ticket } else { kept };
+        if maybe_replace(entry, old, new) && is_taken {
+            let _ = batch.push((entry, new));
+        }
+    }
+    swept.next = (!pages.is_empty()).then_some(pages.start - PROGRAMS_BASE);
+    // A core sets the accessed bit again only after it has forgotten the page.
+    if swept.seen > 0 {
+        cores::flush_translations();
+    }
+    let mut compressor = match aim {
+        Aim::Compress { level, .. } => Some(Compressor::new(level)),
+        Aim::Compact => None,
+    };
+    for &(entry, leaving) in &batch {
+        swept.done += u64::from(maybe_evict(entry, leaving, compressor.as_mut()));
+    }
+    swept
+}
+
+fn maybe_evict(entry: &AtomicU64, leaving: u64, compressor: Option<&mut Compressor>) -> bool {
+    let frame = leaving & FRAME;
+    // SAFETY: the direct map has every frame. If the owner takes it back meanwhile, the copy is thrown away.
+    let page = unsafe { (to_direct(frame) as *const PageBytes).read() };
+    if entry.load(SeqCst) != leaving {
+        return false;
+    }
+    let new = match compressor {
+        Some(compressor) => compressor
+            .store(&page)
+            .map(|it| it.into_bits() << 2 | STORED)
+            .ok_or(INCOMPRESSIBLE),
+        None => with(|memory| memory.frames.allocate_above(frame))
+            .flatten()
+            .ok_or(0)
+            .map(|higher| {
+                // SAFETY: the frame is new.
+                unsafe { (to_direct(higher) as *mut PageBytes).write(page) };
+                higher | RETURNED
+            }),
+    };
+    match new {
+        Ok(new) => {
+            let is_done = maybe_replace(entry, leaving, new);
+            release(if is_done { leaving } else { new });
+            is_done
+        }
+        Err(mark) => {
+            maybe_replace(entry, leaving, frame | RETURNED | mark);
+            false
+        }
+    }
+}
+
+/// Compresses pages until so much is free; says whether it is. If no page is cold, any page goes.
+pub(super) fn maybe_make_room(bytes: u64) -> bool {
+    if free_bytes() >= bytes {
+        return true;
+    }
+    compression::count(|it| it.counters.stalls += 1);
+    // The caller waits, and a program's stack is too small for deflate.
+    let level = CompressionLevel::Fast;
+    let (mut laps, mut hand) = (0, HAND.load(SeqCst));
+    // The first lap is a part of one.
+    while laps < 4 && free_bytes() < bytes && interrupts::are_enabled() {
+        let swept = sweep(
+            Aim::Compress {
+                level,
+                age: u64::from(laps < 3),
+            },
+            hand,
+        );
+        hand = swept.next.unwrap_or(0);
+        HAND.store(hand, SeqCst);
+        // Others may take the room first; that is no reason to give up.
+        laps = if swept.done > 0 {
+            0
+        } else {
+            laps + u32::from(swept.next.is_none())
+        };
+    }
+    laps < 4 && interrupts::are_enabled() || free_bytes() >= bytes
+}
+
+fn entry_of(address: u64) -> Option<&'static AtomicU64> {
+    let page = (PROGRAMS_BASE..STACKS_BASE)
+        .contains(&address)
+        .then_some(address & !(PAGE_BYTES - 1))?;
+    next_entry(&mut (page..page + PAGE_BYTES)).map(|(entry, _)| entry)
+}
+
+/// Is a missing page one that a sweep has taken? The sweep may have put it back by now.
+pub fn is_paged(address: u64) -> bool {
+    entry_of(address).is_some()
+}
+
+/// Brings such a page back; it runs on the stack of the owner, who repeats the access.
+pub extern "C" fn page_in(address: u64, is_write: bool) {
+    let Some(entry) = entry_of(address) else {
+        return;
+    };
+    let old = entry.load(SeqCst);
+    if old & (PRESENT | STORED) == 0 {
+        maybe_replace(entry, old, old & FRAME | RETURNED | ACCESSED);
+    }
+    if old & (PRESENT | STORED) != STORED {
+        return;
+    }
+    let frame = frame_for(address, is_write);
+    // SAFETY: the entry owns it, and is overwritten below.
+    let stored = unsafe { Stored::from_bits(old >> 2) };
+    let new = frame.map(|frame| {
+        // SAFETY: the frame is new.
+        stored.read(unsafe { &mut *(to_direct(frame) as *mut PageBytes) });
+        frame | RETURNED | ACCESSED
+    });
+    let sink = || translate(SINK_PAGE.0.as_ptr() as u64).map_or(0, |it| it.physical | DATA | SINK);
+    entry.store(new.unwrap_or_else(sink), SeqCst);
+}
+
+/// Without room, the program has lost its memory; the floor lets it finish the call that it is in.
+fn frame_for(address: u64, is_write: bool) -> Option<u64> {
+    let take = || with(|memory| memory.frames.allocate_movable(super::cores::index()).ok())?;
+    while !programs::is_lost(address) {
+        if !maybe_make_room(FAULT_FLOOR_BYTES) {
+            programs::lose(address);
+            compression::count(|it| it.counters.out_of_memory += 1);
+        } else if let Some(frame) = take() {
+            return Some(frame);
+        }
+    }
+    // What that call reads may reach a file, so it has to be right; such pages can be compressed again.
+    (!is_write)
+        .then(|| maybe_make_room(PAGE_BYTES))
+        .and_then(|_| take())
+}

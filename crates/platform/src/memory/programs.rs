@@ -1,0 +1,204 @@
+//! Areas for programs: what they compute with, their stacks, and their code.
+//!
+//! An area is an address range without memory at first; its pages get frames when they are wanted. Nothing but threads
+//! that run programs uses them, and those forget old translations before each slice (`forget_translations`), so no core
+//! is interrupted when an area goes.
+//!
+//! Limits: `PROGRAM_AREAS_MAX`.
+
+use super::address_space::{Protection, next_entry};
+use super::layout::{PAGE_BYTES, PROGRAMS_BASE, STACKS_BASE};
+use super::owner::{Memory, with};
+use super::{MemoryError, cores, paging};
+use core::ops::Range;
+use core::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
+use rayos_base::fixed::Vec;
+use rayos_base::limits::{CORES_MAX, PROGRAM_AREAS_MAX};
+use rayos_base::metric::Usage;
+use rayos_base::sync::IrqLock;
+use x86_64::VirtAddr;
+use x86_64::instructions::{interrupts, tlb};
+
+/// Up to that, forgetting single pages is cheaper than forgetting all.
+const FEW_BYTES: u64 = 32 * PAGE_BYTES;
+
+/// Where each area begins, and its bytes; sorted. Between two of them is a page at least that is never mapped.
+struct Areas {
+    list: Vec<(u64, u64), PROGRAM_AREAS_MAX>,
+    /// Those of which a compressed page has found no frame.
+    lost: Vec<Range<u64>, PROGRAM_AREAS_MAX>,
+    high_water: usize,
+    refused: u64,
+}
+
+static AREAS: IrqLock<Areas> = IrqLock::new(Areas {
+    list: Vec::new(),
+    lost: Vec::new(),
+    high_water: 0,
+    refused: 0,
+});
+
+/// How often pages of programs have changed, and how many of those changes each core knows.
+static CHANGES: AtomicU64 = AtomicU64::new(0);
+static CHANGES_SEEN: [AtomicU64; CORES_MAX] = [const { AtomicU64::new(0) }; CORES_MAX];
+/// Spares `is_lost` the lock.
+static HAS_LOST: AtomicBool = AtomicBool::new(false);
+
+impl Areas {
+    fn reserve(&mut self, bytes: u64) -> Option<u64> {
+        let mut start = PROGRAMS_BASE + PAGE_BYTES;
+        let is_free = |start: u64, end: u64| start.checked_add(bytes).is_some_and(|it| it < end);
+        let mut place = 0;
+        while let Some((other, length)) = self.list.get(place)
+            && !is_free(start, *other)
+        {
+            start = other + length + PAGE_BYTES;
+            place += 1;
+        }
+        let is_kept =
+            is_free(start, STACKS_BASE) && self.list.insert(place, (start, bytes)).is_ok();
+        self.refused += u64::from(!is_kept);
+        self.high_water = self.high_water.max(self.list.len());
+        is_kept.then_some(start)
+    }
+
+    fn contains(&self, start: u64, bytes: u64) -> bool {
+        let end = start.saturating_add(bytes);
+        let mut areas = self.list.iter();
+        areas.any(|(other, length)| *other <= start && end <= other + length)
+    }
+}
+
+/// An address range that belongs to the caller until `release`.
+pub(super) fn reserve(bytes: u64) -> Result<u64, MemoryError> {
+    let bytes = bytes.next_multiple_of(PAGE_BYTES);
+    let start = AREAS.with(|areas| areas.reserve(bytes));
+    start.ok_or(MemoryError::TableFull("programs"))
+}
+
+/// Gives pages of an area this protection; those without memory get some, all zeroes.
+pub(super) fn provide(start: u64, bytes: u64, protection: Protection) -> Result<(), MemoryError> {
+    let provided = map(start, bytes, |page| map_fixed(page, protection));
+    on_changed(start..start.saturating_add(bytes));
+    provided
+}
+
+/// Gives memory to pages that have none. Processors do not remember missing pages, so this is no change.
+pub(super) fn extend(start: u64, bytes: u64, is_movable: bool) -> Result<(), MemoryError> {
+    map(start, bytes, |page| match is_movable {
+        true => paging::map_movable(page),
+        false => map_fixed(page, Protection::Write),
+    })
+}
+
+fn map_fixed(page: u64, protection: Protection) -> Result<(), MemoryError> {
+    let provided = with(|Memory { frames, space, .. }| space.provide(frames, page, protection));
+    provided.unwrap_or(Err(MemoryError::NoUsableMemory))
+}
+
+fn map(
+    start: u64,
+    bytes: u64,
+    map_page: impl Fn(u64) -> Result<(), MemoryError>,
+) -> Result<(), MemoryError> {
+    if !AREAS.with(|areas| areas.contains(start, bytes)) {
+        return Err(MemoryError::NotMapped(start));
+    }
+    for page in (start..start + bytes).step_by(PAGE_BYTES as usize) {
+        if paging::is_compressing() && !paging::maybe_make_room(paging::GROWTH_FLOOR_BYTES) {
+            return Err(MemoryError::NoFrames {
+                wanted_bytes: bytes,
+            });
+        }
+        map_page(page)?;
+    }
+    Ok(())
+}
+
+/// Marks the area of this address as lost.
+pub(super) fn lose(address: u64) {
+    AREAS.with(|areas| {
+        let mut all = areas
+            .list
+            .iter()
+            .map(|(start, bytes)| *start..start + bytes);
+        if let Some(area) = all.find(|area| area.contains(&address)) {
+            // Both lists have the same capacity.
+            let _ = areas.lost.push(area);
+        }
+        HAS_LOST.store(true, SeqCst);
+    });
+}
+
+/// Has this memory lost contents? Then its program must end, and nothing that it says may be used.
+pub fn is_lost(address: u64) -> bool {
+    HAS_LOST.load(SeqCst)
+        && AREAS.with(|areas| areas.lost.iter().any(|area| area.contains(&address)))
+}
+
+/// Frees an area with all that it holds. Nobody may use it any more.
+pub(super) fn release(start: u64) {
+    let area = AREAS.with(|areas| {
+        areas
+            .list
+            .iter()
+            .copied()
+            .find(|(other, _)| *other == start)
+    });
+    let Some((_, bytes)) = area else {
+        return;
+    };
+    withdraw(start..start + bytes);
+    // Only now may others get the addresses.
+    AREAS.with(|areas| {
+        areas.list.retain(|(other, _)| *other != start);
+        areas.lost.retain(|area| area.start != start);
+        HAS_LOST.store(!areas.lost.is_empty(), SeqCst);
+    });
+}
+
+/// Frees the memory of some pages of the caller's area.
+pub(super) fn withdraw(pages: Range<u64>) {
+    let mut rest = pages.clone();
+    while let Some((entry, _)) = next_entry(&mut rest) {
+        paging::release(entry.swap(0, SeqCst));
+    }
+    on_changed(pages);
+}
+
+/// A core that knows all other changes need only forget these pages.
+fn on_changed(pages: Range<u64>) {
+    interrupts::without_interrupts(|| {
+        let before = CHANGES.fetch_add(1, SeqCst);
+        if swap_seen(before + 1) == before && pages.end - pages.start <= FEW_BYTES {
+            let pages = pages.step_by(PAGE_BYTES as usize);
+            pages.for_each(|page| tlb::flush(VirtAddr::new_truncate(page)));
+        } else {
+            tlb::flush_all();
+        }
+    });
+}
+
+fn swap_seen(changes: u64) -> u64 {
+    CHANGES_SEEN[cores::index()].swap(changes, SeqCst)
+}
+
+/// Has this core look at the page tables again before it uses programs' memory, if they have changed.
+pub fn forget_translations() {
+    // The thread must stay on its core meanwhile.
+    interrupts::without_interrupts(|| {
+        let changes = CHANGES.load(SeqCst);
+        if swap_seen(changes) != changes {
+            tlb::flush_all();
+        }
+    });
+}
+
+pub(super) fn usage() -> Usage {
+    AREAS.with(|areas| {
+        usage!(
+            PROGRAM_AREAS_MAX, used: areas.list.len(), high_water: areas.high_water,
+            refused: areas.refused
+        )
+    })
+}

@@ -1,0 +1,119 @@
+//! Stacks, each in a slot with unmapped guard pages below.
+//!
+//! A stack overflow hits the guard; `explain` then names the stack.
+
+use super::layout::{PAGE_BYTES, STACK_SLOT_BYTES, STACKS_BASE};
+use rayos_base::fixed::Text;
+use rayos_base::limits::{STACK_SLOTS_MAX, THREAD_NAME_MAX};
+
+/// Bytes that are looked at together.
+const STRIDE: usize = 256;
+
+pub type Owner = Text<THREAD_NAME_MAX>;
+
+/// A mapped stack. It is never unmapped; its user keeps it for reuse.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Stack {
+    slot: usize,
+    bytes: u64,
+}
+
+impl Stack {
+    pub(super) const fn new(slot: usize, bytes: u64) -> Self {
+        Self { slot, bytes }
+    }
+
+    /// The address above the stack, where it starts.
+    pub const fn top(&self) -> u64 {
+        STACKS_BASE + (self.slot as u64 + 1) * STACK_SLOT_BYTES
+    }
+
+    pub const fn bottom(&self) -> u64 {
+        self.top() - self.bytes
+    }
+
+    pub const fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    pub(super) const fn slot(&self) -> usize {
+        self.slot
+    }
+
+    /// The deepest use so far: bytes from the top to the lowest non-zero word.
+    ///
+    /// New stacks are zeroed, so this is exact, except for zeros written at the very end.
+    pub fn high_water_bytes(&self) -> u64 {
+        // SAFETY: the whole stack is mapped for good; its user may write at the
+        // same time, hence the volatile reads of whole words.
+        let word = |at: u64| unsafe { (at as *const u64).read_volatile() };
+        // Most of a stack is never used, so it is passed over in strides.
+        let strides = (self.bottom()..self.top()).step_by(STRIDE);
+        let is_used = |start: &u64| {
+            // Unlike iterator adapters, this loop is unrolled without link-time optimisation.
+            let (mut all, mut offset) = (0, 0);
+            while offset < STRIDE as u64 {
+                all |= word(start.wrapping_add(offset));
+                offset += 8;
+            }
+            all != 0
+        };
+        let mut used = strides.into_iter().filter(is_used);
+        let deepest = used
+            .next()
+            .and_then(|start| (start..self.top()).step_by(8).find(|at| word(*at) != 0));
+        deepest.map_or(0, |at| self.top() - at)
+    }
+}
+
+/// The end of the stack that an address is in.
+pub fn end_of(address: u64) -> Option<u64> {
+    let slot = (address.checked_sub(STACKS_BASE)? / STACK_SLOT_BYTES) as usize;
+    (slot < STACK_SLOTS_MAX).then(|| Stack::new(slot, 0).top())
+}
+
+/// The slots and their owners.
+pub(super) struct Slots {
+    owners: [Option<(Owner, u64)>; STACK_SLOTS_MAX],
+    used: usize,
+}
+
+impl Slots {
+    pub const fn new() -> Self {
+        Self {
+            owners: [const { None }; STACK_SLOTS_MAX],
+            used: 0,
+        }
+    }
+
+    pub fn take(&mut self, owner: &str, bytes: u64) -> Option<Stack> {
+        let slot = self.owners.iter().position(Option::is_none)?;
+        self.owners[slot] = Some((Owner::cut_from(owner), bytes));
+        self.used += 1;
+        Some(Stack::new(slot, bytes))
+    }
+
+    pub fn rename(&mut self, stack: Stack, owner: &str) {
+        if let Some((name, _)) = &mut self.owners[stack.slot()] {
+            *name = Owner::cut_from(owner);
+        }
+    }
+
+    pub const fn used(&self) -> usize {
+        self.used
+    }
+
+    /// The owner of the stack at an address, and whether the address is in the guard.
+    pub fn find(&self, address: u64) -> Option<(&Owner, bool)> {
+        let slot = (address.checked_sub(STACKS_BASE)? / STACK_SLOT_BYTES) as usize;
+        let (owner, bytes) = self.owners.get(slot)?.as_ref()?;
+        let is_guard = address < Stack::new(slot, *bytes).bottom();
+        Some((owner, is_guard))
+    }
+}
+
+pub(super) const fn area_end() -> u64 {
+    STACKS_BASE + STACK_SLOTS_MAX as u64 * STACK_SLOT_BYTES
+}
+
+const _: () = assert!(STACK_SLOT_BYTES.is_multiple_of(PAGE_BYTES));

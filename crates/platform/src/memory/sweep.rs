@@ -1,0 +1,59 @@
+//! Sweeps over pages: which ones are cold, and which ones move.
+//!
+//! This is the clock algorithm with ages, which approximates LRU. A page's age is the number of sweeps that have found
+//! it unused; it is kept in bits of its entry that the processor ignores.
+
+use rayos_base::memory_settings::CompressionLevel;
+
+pub(super) const ACCESSED: u64 = 1 << 5;
+const AGE_SHIFT: u32 = 9;
+const AGE_MAX: u64 = 7;
+/// It is not tried again until it has been used.
+pub(super) const INCOMPRESSIBLE: u64 = 1 << 52;
+/// What one step of a sweep looks at.
+pub(super) const SEEN_MAX: u64 = 8192;
+pub(super) const BATCH_MAX: usize = 256;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Aim {
+    /// Compresses the pages of at least that age.
+    Compress { level: CompressionLevel, age: u64 },
+    /// Moves pages into the highest free frames.
+    Compact,
+}
+
+/// What one step of a sweep has done.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Swept {
+    /// Where it goes on; `None` at the end.
+    pub next: Option<u64>,
+    pub seen: u64,
+    /// Compressed or moved.
+    pub done: u64,
+}
+
+impl Aim {
+    /// Pages in one step, so that it takes milliseconds.
+    pub(super) const fn batch(self) -> usize {
+        match self {
+            Self::Compact
+            | Self::Compress {
+                level: CompressionLevel::Fast,
+                ..
+            } => BATCH_MAX,
+            Self::Compress { .. } => BATCH_MAX / 16,
+        }
+    }
+}
+
+/// The entry after a sweep has seen it, and whether its page is to be compressed.
+pub(super) fn aged(entry: u64, cold_age: u64) -> (u64, bool) {
+    let (entry, age) = match entry & ACCESSED {
+        0 => (entry, AGE_MAX.min((entry >> AGE_SHIFT & AGE_MAX) + 1)),
+        _ => (entry & !(ACCESSED | INCOMPRESSIBLE), 0),
+    };
+    (
+        entry & !(AGE_MAX << AGE_SHIFT) | age << AGE_SHIFT,
+        age >= cold_age && entry & INCOMPRESSIBLE == 0,
+    )
+}

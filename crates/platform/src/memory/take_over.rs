@@ -1,0 +1,185 @@
+//! Takes over memory management from the boot loader.
+
+use super::address_space::{self, AddressSpace, Protection, translate};
+use super::devices::Devices;
+use super::frames::{Frames, Purpose};
+use super::layout::{BIG_PAGE_BYTES, PAGE_BYTES, to_direct};
+use super::owner::{MEMORY, Memory, with};
+use super::stacks::Slots;
+use super::{MemoryError, Range, RangeKind, heap, image, physical, relic};
+use rayos_base::fixed::Vec;
+use rayos_base::memory_settings::MemorySettings;
+
+/// Never allocated: firmware data, and the page where cores start.
+const LOW_MEMORY_END: u64 = 1 << 20;
+
+/// Sets up page tables and heap.
+///
+/// Starts on the boot loader's tables and stack; that stack stays usable until
+/// `reclaim_loader`.
+pub fn init(ranges: &[Range], settings: &MemorySettings) -> Result<(), MemoryError> {
+    let mut frames = start_frames(ranges)?;
+    let mut space = AddressSpace::new(&mut frames)?;
+    let direct_bytes = memory_end(ranges).next_multiple_of(BIG_PAGE_BYTES);
+    let fixed = image::segments().map(|segment| match segment.protection {
+        Protection::Write => None,
+        _ => translate(segment.start)
+            .map(|page| (page.physical, page.physical + (segment.end - segment.start))),
+    });
+    address_space::map_direct(&mut space, &mut frames, direct_bytes, |start, end| {
+        fixed
+            .iter()
+            .flatten()
+            .any(|&(fixed_start, fixed_end)| start < fixed_end && fixed_start < end)
+    })?;
+    map_image(&mut space, &mut frames)?;
+    map_running_stack(&mut space, &mut frames)?;
+    space.activate();
+    physical::set_mapped_end(direct_bytes);
+    let mut kept = Vec::new();
+    for range in ranges {
+        kept.push(*range)
+            .map_err(|_| MemoryError::TableFull("memory ranges"))?;
+    }
+    let memory = Memory {
+        frames,
+        space,
+        slots: Slots::new(),
+        devices: Devices::new(),
+        ranges: kept,
+        direct_bytes,
+    };
+    MEMORY.with(|owner| owner.set(memory));
+    let total_bytes = ranges
+        .iter()
+        .filter(|it| it.is_memory())
+        .map(Range::bytes)
+        .sum();
+    heap::start(total_bytes, settings)
+}
+
+fn memory_end(ranges: &[Range]) -> u64 {
+    ranges
+        .iter()
+        .filter(|range| range.is_memory())
+        .map(|range| range.end)
+        .max()
+        .unwrap_or(0)
+}
+
+/// Places the bitmap of the frame allocator in usable memory.
+fn start_frames(ranges: &[Range]) -> Result<Frames, MemoryError> {
+    const EARLY_MAP_END: u64 = 4 << 30;
+    let count = Frames::words_for(memory_end(ranges));
+    let bytes = (count * size_of::<u64>()) as u64;
+    let image = image_frames();
+    let usable = ranges
+        .iter()
+        .filter(|range| range.kind == RangeKind::Usable);
+    let place = usable
+        .map(|range| {
+            let start = range.start.max(LOW_MEMORY_END).next_multiple_of(PAGE_BYTES);
+            // After the image, if the image is in this range.
+            let is_shared = image.0 < range.end && range.start < image.1;
+            (
+                if is_shared { start.max(image.1) } else { start },
+                range.end.min(EARLY_MAP_END),
+            )
+        })
+        .find(|(start, end)| start + bytes <= *end)
+        .ok_or(MemoryError::NoUsableMemory)?;
+    // SAFETY: the range is usable memory, mapped by the entry's direct map, outside
+    // the image; it is marked as taken below, before anything else is handed out.
+    let words = unsafe { core::slice::from_raw_parts_mut(to_direct(place.0) as *mut u64, count) };
+    let mut frames = Frames::new(words);
+    for range in ranges
+        .iter()
+        .filter(|range| range.kind == RangeKind::Usable)
+    {
+        frames.add(range.start, range.end);
+    }
+    // A memory map may contradict itself; ranges that are also listed as reserved are not used.
+    let is_doubted = |reserved: &&Range| {
+        let mut usable = ranges
+            .iter()
+            .filter(|range| range.kind == RangeKind::Usable);
+        !reserved.is_memory()
+            && usable.any(|range| range.start < reserved.end && reserved.start < range.end)
+    };
+    for range in ranges.iter().filter(is_doubted) {
+        frames.remove(range.start, range.end);
+    }
+    frames.take_range(0, LOW_MEMORY_END, Purpose::Other);
+    frames.take_range(place.0, place.0 + bytes, Purpose::Other);
+    frames.take_range(image.0, image.1, Purpose::Image);
+    relic::reserve(&mut frames, ranges, [image, (place.0, place.0 + bytes)]);
+    Ok(frames)
+}
+
+/// The physical range of the image if it is contiguous, or an empty one: a boot loader that
+/// scatters the image keeps it in memory that is not allocated.
+fn image_frames() -> (u64, u64) {
+    let [first, _, last] = image::segments();
+    match (translate(first.start), translate(last.end - PAGE_BYTES)) {
+        (Some(start), Some(end))
+            if end.physical == start.physical + (last.end - PAGE_BYTES - first.start) =>
+        {
+            (start.physical, end.physical + PAGE_BYTES)
+        }
+        _ => (0, 0),
+    }
+}
+
+fn map_image(space: &mut AddressSpace, frames: &mut Frames) -> Result<(), MemoryError> {
+    for segment in image::segments() {
+        for page in (segment.start..segment.end).step_by(PAGE_BYTES as usize) {
+            let old = translate(page).ok_or(MemoryError::NotMapped(page))?;
+            space.map(frames, page, old.physical, segment.protection)?;
+        }
+    }
+    Ok(())
+}
+
+/// Maps the running stack at its current address, until boot leaves it.
+fn map_running_stack(space: &mut AddressSpace, frames: &mut Frames) -> Result<(), MemoryError> {
+    let marker = 0u8;
+    let here = (&raw const marker) as u64 / PAGE_BYTES * PAGE_BYTES;
+    let is_in_image = image::segments()
+        .iter()
+        .any(|segment| (segment.start..segment.end).contains(&here));
+    if is_in_image {
+        return Ok(());
+    }
+    const AROUND: u64 = 32 * PAGE_BYTES;
+    for page in (here - AROUND..here + AROUND).step_by(PAGE_BYTES as usize) {
+        if let Some(old) = translate(page) {
+            space.map(frames, page, old.physical, Protection::Write)?;
+        }
+    }
+    Ok(())
+}
+
+/// Frees the boot loader's memory, which must not be accessed afterwards.
+pub fn reclaim_loader() {
+    with(|memory| {
+        for range in memory
+            .ranges
+            .iter()
+            .filter(|range| range.kind == RangeKind::Loader)
+        {
+            memory
+                .frames
+                .add(range.start.max(LOW_MEMORY_END), range.end);
+        }
+        // The image itself may be there.
+        for segment in image::segments() {
+            for page in (segment.start..segment.end).step_by(PAGE_BYTES as usize) {
+                if let Some(page) = translate(page) {
+                    memory
+                        .frames
+                        .take_range(page.physical, page.physical + 1, Purpose::Image);
+                }
+            }
+        }
+    });
+}

@@ -1,0 +1,55 @@
+//! A snapshot of memory usage, for reports.
+
+use rayos_base::fixed::Vec;
+use rayos_base::limits::MEMORY_RANGES_MAX;
+
+/// What the memory is used for.
+#[derive(Clone, Debug, Default)]
+pub struct MemoryView {
+    /// Usable or reclaimable memory according to the memory map.
+    pub total_bytes: u64,
+    /// Reserved by the firmware.
+    pub reserved_bytes: u64,
+    pub free_bytes: u64,
+    pub kernel_image_bytes: u64,
+    /// The heap's share: it can always grow to that, so tables are sized by it. It may use more.
+    pub heap_bytes: u64,
+    pub heap_mapped_bytes: u64,
+    /// Not mapped yet, and not counted as free.
+    pub heap_kept_bytes: u64,
+    pub heap_used_bytes: u64,
+    pub heap_high_water_bytes: u64,
+    /// Refused heap allocations.
+    pub heap_refused: u64,
+    pub page_tables_bytes: u64,
+    pub stacks_bytes: u64,
+    pub dma_bytes: u64,
+    /// Memory and code of compiled programs.
+    pub programs_bytes: u64,
+    pub compressed_bytes: u64,
+    /// The frame allocator's bitmap, and boot structures.
+    pub other_bytes: u64,
+    /// Mapped device registers; not RAM, so not part of the total.
+    pub mmio_mapped_bytes: u64,
+    pub ranges: Vec<RangeView, MEMORY_RANGES_MAX>,
+    pub mappings: Vec<MappingView, 32>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct RangeView {
+    pub start: u64,
+    pub bytes: u64,
+    /// `usable`, `reserved`, `acpi`, `kernel` ...
+    pub kind: &'static str,
+}
+
+/// An area of the kernel's address space.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct MappingView {
+    pub name: &'static str,
+    pub start: u64,
+    pub bytes: u64,
+    pub is_writable: bool,
+    pub is_executable: bool,
+    pub page_bytes: u64,
+}

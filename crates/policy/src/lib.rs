@@ -1,0 +1,370 @@
+//! The security policy: which subject may do what to which object.
+//!
+//! A check has three stages, and the first that denies decides: the levels of context and
+//! object, then the rules (first match; no match is a denial), then the object's mode and
+//! the capabilities that the context may hold. The first two are mandatory access control.
+//!
+//! Limits: `POLICY_RULES_MAX`, `POLICY_CONTEXTS_MAX`, `POLICY_LABELS_MAX`,
+//! `POLICY_TRANSITIONS_MAX`.
+//! Invariants: `check` changes nothing and allocates nothing; after every change the serial
+//! console can still administer the policy; equal policies have equal digests.
+#![cfg_attr(target_os = "none", no_std)]
+#![forbid(unsafe_code)]
+
+extern crate alloc;
+#[macro_use]
+extern crate rayos_base;
+
+mod change;
+mod context;
+mod contexts;
+mod decision;
+mod digest;
+mod label;
+mod level;
+mod object;
+mod policy_error;
+mod rule;
+mod search;
+mod shipped;
+mod stages;
+mod subjects;
+#[cfg(test)]
+mod tests;
+mod transitions;
+mod verb;
+mod word_error;
+pub mod words;
+
+pub use change::{Change, NewContext};
+pub use context::{CapabilityBits, Context, ContextId, Owner, is_context_name};
+pub use decision::{Decision, Explanation, Reason, Stage};
+pub use label::{Label, Mode, Party};
+pub use level::Level;
+pub use object::{Class, Name, Object, ObjectName, command_name};
+pub use policy_error::{PolicyError, Table};
+pub use rule::{Effect, NamePattern, ObjectPattern, Rule, SubjectPattern};
+pub use shipped::LOAD_PROGRAM;
+pub use transitions::Transition;
+pub use verb::{Verb, VerbSet};
+pub use word_error::{Shown, WordError, shown};
+
+use alloc::borrow::Cow;
+use alloc::vec::Vec;
+use contexts::Contexts;
+use label::Labels;
+use rayos_base::digest::{DIGEST_BYTES, Digest};
+use rayos_base::fixed::Text;
+use rayos_base::limits::{
+    POLICY_CONTEXTS_MAX, POLICY_LABELS_MAX, POLICY_NAME_MAX, POLICY_RULES_MAX,
+    POLICY_TRANSITIONS_MAX, SUBJECTS_MAX,
+};
+use rayos_base::metric::Usage;
+use rayos_base::subject::Subject;
+use search::Search;
+use transitions::Transitions;
+
+pub struct Policy {
+    rules: Vec<Entry>,
+    contexts: Contexts,
+    labels: Labels,
+    transitions: Transitions,
+    search: Search,
+    /// The contexts that subjects have entered by a transition.
+    entered: [Option<ContextId>; SUBJECTS_MAX],
+    digest: Digest,
+    version: u64,
+    epoch: u64,
+    counts: Counts,
+}
+
+/// A rule, and how many counted checks it matched first.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Entry {
+    pub rule: Rule,
+    pub hits: u64,
+}
+
+/// Totals since boot.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct Counts {
+    /// In the order of `Effect::ALL`.
+    pub by_effect: [u64; Effect::ALL.len()],
+    /// In the order of `Stage::ALL`.
+    pub denied_by_stage: [u64; Stage::ALL.len()],
+    /// Changes refused because a table was full, in the order of `Table::ALL`.
+    pub refused_full: [u64; Table::ALL.len()],
+    /// Changes that would have locked out the serial console.
+    pub refused_lock_outs: u64,
+}
+
+impl Counts {
+    pub fn checks(&self) -> u64 {
+        self.by_effect.iter().sum()
+    }
+}
+
+impl Default for Policy {
+    fn default() -> Self {
+        Self::shipped()
+    }
+}
+
+impl Policy {
+    /// The built-in policy. Allocates everything up front.
+    pub fn shipped() -> Self {
+        let mut policy = Self {
+            rules: Vec::with_capacity(POLICY_RULES_MAX),
+            contexts: Contexts::new(),
+            labels: Labels::new(),
+            transitions: Transitions::new(),
+            search: Search::new(),
+            entered: [None; SUBJECTS_MAX],
+            digest: [0; DIGEST_BYTES],
+            version: 0,
+            epoch: 0,
+            counts: Counts::default(),
+        };
+        policy.ship();
+        policy.rebuild();
+        policy.on_change();
+        invariant!(
+            policy.can_be_administered(),
+            "the shipped policy locks everybody out"
+        );
+        policy
+    }
+
+    /// For benchmarks: a full table of rules for the same subject and verb, of which only the
+    /// last matches the object `FILLED_LAST`.
+    pub fn filled() -> Self {
+        let mut policy = Self::shipped();
+        policy.rules.clear();
+        for number in 1..=POLICY_RULES_MAX {
+            let object = match number {
+                POLICY_RULES_MAX => Text::format(format_args!("network:{}", Self::FILLED_LAST)),
+                // Patterns with a star are the expensive ones.
+                _ => Text::<POLICY_NAME_MAX>::format(format_args!("network:{number:03}-host*")),
+            };
+            let parsed = words::parse_rule(&["deny", "kernel", "connect", &object]);
+            invariant!(parsed.is_ok(), "a rule for measuring is no rule");
+            policy
+                .rules
+                .extend(parsed.map(|wish| Entry::new(wish.rule)));
+        }
+        policy.rebuild();
+        policy
+    }
+
+    pub const FILLED_LAST: &str = "the-last-host";
+
+    fn ship(&mut self) {
+        let mut is_whole = true;
+        for context in shipped::contexts() {
+            is_whole &= self.contexts.add(context).is_ok();
+        }
+        for (object, label) in shipped::labels() {
+            is_whole &= self.labels.set(&object, label).is_ok();
+        }
+        for (from, object) in shipped::transitions() {
+            let to = shipped::LOAD;
+            let transition = Transition { from, object, to };
+            is_whole &= self.transitions.add(transition).is_ok();
+        }
+        for line in shipped::RULES {
+            let mut words = rayos_base::fixed::Vec::<&str, 8>::new();
+            is_whole &= line.split(' ').all(|word| words.push(word).is_ok());
+            match words::parse_rule(&words) {
+                Ok(wish) => self.rules.push(Entry::new(wish.rule)),
+                Err(_) => is_whole = false,
+            }
+        }
+        invariant!(is_whole, "the shipped policy does not fit its own tables");
+    }
+
+    /// Decides without side effects; `count` records the decision.
+    pub fn check(&self, subject: Subject, verb: Verb, object: &Object<'_>) -> Decision {
+        self.check_in(self.context_of(subject), verb, object)
+    }
+
+    /// Like `check`, for a context.
+    pub fn check_in(&self, id: ContextId, verb: Verb, object: &Object<'_>) -> Decision {
+        let Some(context) = &self.resolve(id) else {
+            return Decision::deny(Reason::Default, None);
+        };
+        let label = self.labels.of(object);
+        match self.check_mandatory(id, context, verb, object, &label) {
+            Err(denied) => denied,
+            Ok((place, effect)) => {
+                match stages::check_discretionary(context, verb, object, &label) {
+                    Err(reason) => Decision::deny(reason, Some(place)),
+                    Ok(()) => Decision {
+                        effect,
+                        reason: Reason::Rule(place),
+                        rule: Some(place),
+                    },
+                }
+            }
+        }
+    }
+
+    /// The index and effect of the rule that allows it, or the denial.
+    fn check_mandatory(
+        &self,
+        id: ContextId,
+        context: &Context,
+        verb: Verb,
+        object: &Object<'_>,
+        label: &Label,
+    ) -> Result<(usize, Effect), Decision> {
+        stages::check_levels(context, verb, label)
+            .map_err(|reason| Decision::deny(reason, None))?;
+        let Some(place) = self.first_rule(id, verb, object) else {
+            return Err(Decision::deny(Reason::Default, None));
+        };
+        match self.rules[place].rule.effect {
+            Effect::Deny => Err(Decision::deny(Reason::Rule(place), Some(place))),
+            effect => Ok((place, effect)),
+        }
+    }
+
+    fn first_rule(&self, id: ContextId, verb: Verb, object: &Object<'_>) -> Option<usize> {
+        let mut candidates = self.search.candidates(id, verb, object);
+        let further = shipped::further_context(id);
+        candidates.find(|place| {
+            let rule = &self.rules[*place].rule;
+            rule.object.matches(object)
+                && further.as_ref().is_none_or(|it| rule.subject.matches(it))
+        })
+    }
+
+    /// The result of every stage and the decision of `check_in`; `None` for a context that no
+    /// longer exists.
+    pub fn explain(&self, id: ContextId, verb: Verb, object: &Object<'_>) -> Option<Explanation> {
+        let context = &self.resolve(id)?;
+        let label = self.labels.of(object);
+        let party = stages::party(context, &label);
+        let needs = stages::needed(verb, object);
+        let has = |capability| context.capabilities.named().contains(capability);
+        Some(Explanation {
+            context: id,
+            label,
+            has_own_label: self.labels.get(object).is_some(),
+            levels: stages::check_levels(context, verb, &label),
+            rule: self.first_rule(id, verb, object),
+            party,
+            is_mode_open: label.mode.allows(party, verb),
+            needs,
+            holds: needs.is_none_or(has),
+            decision: self.check_in(id, verb, object),
+        })
+    }
+
+    /// Counts a decision; must be called before the next change.
+    pub fn count(&mut self, decision: &Decision) {
+        self.counts.by_effect[decision.effect as usize] += 1;
+        if !decision.is_allowed() {
+            self.counts.denied_by_stage[decision.stage().index()] += 1;
+        }
+        if let Some(entry) = decision.rule.and_then(|place| self.rules.get_mut(place)) {
+            entry.hits += 1;
+        }
+    }
+
+    /// Incremented by every change of the policy.
+    pub const fn version(&self) -> u64 {
+        self.version
+    }
+
+    /// Incremented whenever a check could have a new result: by every change, and when a
+    /// subject enters or leaves a context.
+    pub const fn epoch(&self) -> u64 {
+        self.epoch
+    }
+
+    /// The SHA-256 of the policy, as of the last change.
+    pub const fn digest(&self) -> &Digest {
+        &self.digest
+    }
+
+    pub fn rules(&self) -> &[Entry] {
+        &self.rules
+    }
+
+    pub fn contexts(&self) -> impl Iterator<Item = (ContextId, &Context)> {
+        self.contexts.iter()
+    }
+
+    pub fn context(&self, id: ContextId) -> Option<&Context> {
+        self.contexts.get(id)
+    }
+
+    /// Like `context`, but also for the tenants that are not in the table.
+    pub fn resolve(&self, id: ContextId) -> Option<Cow<'_, Context>> {
+        let listed = self.contexts.get(id).map(Cow::Borrowed);
+        listed.or_else(|| shipped::further_context(id).map(Cow::Owned))
+    }
+
+    pub fn find_context(&self, name: &str) -> Option<ContextId> {
+        self.contexts.find(name)
+    }
+
+    /// The objects with a label of their own.
+    pub fn labels(&self) -> &[(ObjectName, Label)] {
+        self.labels.entries()
+    }
+
+    /// The object's own label, or the default of its class.
+    pub fn label_of(&self, object: &Object<'_>) -> Label {
+        self.labels.of(object)
+    }
+
+    pub fn transitions(&self) -> &[Transition] {
+        self.transitions.entries()
+    }
+
+    pub const fn counts(&self) -> &Counts {
+        &self.counts
+    }
+
+    /// Usage of the tables, in the order of `Table::ALL`.
+    pub fn usages(&self) -> [Usage; Table::ALL.len()] {
+        let [rules, contexts, labels, transitions] = self.counts.refused_full;
+        let of = |name, capacity, used: usize, refused| {
+            Usage::of(name, capacity).used(used as u64).refused(refused)
+        };
+        let (used_contexts, used_labels) = (self.contexts.used(), self.labels().len());
+        let used_transitions = self.transitions().len();
+        [
+            of(
+                "POLICY_RULES_MAX",
+                POLICY_RULES_MAX,
+                self.rules.len(),
+                rules,
+            ),
+            of(
+                "POLICY_CONTEXTS_MAX",
+                POLICY_CONTEXTS_MAX,
+                used_contexts,
+                contexts,
+            ),
+            of("POLICY_LABELS_MAX", POLICY_LABELS_MAX, used_labels, labels),
+            of(
+                "POLICY_TRANSITIONS_MAX",
+                POLICY_TRANSITIONS_MAX,
+                used_transitions,
+                transitions,
+            ),
+        ]
+    }
+
+    pub fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {
+        self.usages().iter().for_each(visit);
+    }
+}
+
+impl Entry {
+    const fn new(rule: Rule) -> Self {
+        Self { rule, hits: 0 }
+    }
+}

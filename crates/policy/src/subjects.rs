@@ -1,0 +1,96 @@
+//! The contexts of subjects, and the device capabilities they may use.
+
+use crate::context::ContextId;
+use crate::object::Object;
+use crate::policy_error::PolicyError;
+use crate::rule::Effect;
+use crate::verb::Verb;
+use crate::{Policy, shipped, stages};
+use rayos_base::capability::{Capability, CapabilitySet};
+use rayos_base::subject::Subject;
+
+impl Policy {
+    /// The current context of a subject.
+    pub fn context_of(&self, subject: Subject) -> ContextId {
+        self.entered[subject.index()].unwrap_or(shipped::home(subject))
+    }
+
+    /// Is the first rule that matches the access one that denies it?
+    pub fn has_denial(&self, subject: Subject, verb: Verb, object: &Object<'_>) -> bool {
+        let first = self.first_rule(self.context_of(subject), verb, object);
+        first.is_some_and(|place| !self.rules[place].rule.effect.allows())
+    }
+
+    /// The context that executing the object leads to, if that is permitted.
+    pub fn transition(&self, from: ContextId, object: &Object<'_>) -> Option<ContextId> {
+        let to = self.transitions.find(from, object)?;
+        let decision = self.check_in(from, Verb::Execute, object);
+        decision.is_allowed().then_some(to)
+    }
+
+    /// Moves the subject along a transition until it leaves.
+    pub fn enter(&mut self, subject: Subject, to: ContextId) -> Result<(), PolicyError> {
+        let from = self.context_of(subject);
+        let mut all = self.transitions.entries().iter();
+        let is_listed = all.any(|way| {
+            (way.from, way.to) == (from, to)
+                && self.transition(from, &way.object.as_object()) == Some(to)
+        });
+        if !is_listed {
+            return Err(PolicyError::NoTransition);
+        }
+        self.entered[subject.index()] = Some(to);
+        self.epoch += 1;
+        Ok(())
+    }
+
+    /// Moves the subject to where executing the object leads, if anywhere.
+    pub fn execute(&mut self, subject: Subject, object: &Object<'_>) -> Option<ContextId> {
+        let to = self.transition(self.context_of(subject), object)?;
+        self.entered[subject.index()] = Some(to);
+        self.epoch += 1;
+        Some(to)
+    }
+
+    /// Returns the subject to its own context; true if it was in another one.
+    pub fn leave(&mut self, subject: Subject) -> bool {
+        let was_away = self.entered[subject.index()].take().is_some();
+        self.epoch += u64::from(was_away);
+        was_away
+    }
+
+    /// The capabilities in `mandatory_mask`: those with a bit in the fast check.
+    pub const MASKED: CapabilitySet =
+        CapabilitySet::ALL.without(CapabilitySet::of(Capability::Administer));
+
+    /// The device capabilities that the mandatory stages allow the subject to use, if it holds
+    /// them. Call again when `epoch` has changed.
+    pub fn mandatory_mask(&self, subject: Subject) -> CapabilitySet {
+        self.mask(subject, Effect::allows)
+    }
+
+    /// The capabilities in `mandatory_mask` whose use must be audited.
+    pub fn audited_mask(&self, subject: Subject) -> CapabilitySet {
+        let all = self.mandatory_mask(subject);
+        all.without(self.mask(subject, |effect| effect == Effect::Allow))
+    }
+
+    fn mask(&self, subject: Subject, wanted: fn(Effect) -> bool) -> CapabilitySet {
+        let id = self.context_of(subject);
+        let Some(context) = &self.resolve(id) else {
+            return CapabilitySet::NONE;
+        };
+        let is_allowed = |capability| {
+            let (verbs, object) = stages::use_of(capability);
+            let label = self.labels.of(&object);
+            verbs.iter().all(|verb| {
+                let checked = self.check_mandatory(id, context, *verb, &object, &label);
+                checked.is_ok_and(|(_, effect)| wanted(effect))
+            })
+        };
+        let allowed = Self::MASKED
+            .iter()
+            .filter(|capability| is_allowed(*capability));
+        allowed.fold(CapabilitySet::NONE, CapabilitySet::with)
+    }
+}

@@ -1,0 +1,82 @@
+//! Domain transitions: executing an object moves a subject to another context.
+//!
+//! Invariant: no transition gains rights (`check_harm`).
+
+use crate::context::{Context, ContextId};
+use crate::object::{Object, ObjectName};
+use crate::policy_error::PolicyError;
+use alloc::vec::Vec;
+use rayos_base::fixed::Full;
+use rayos_base::limits::POLICY_TRANSITIONS_MAX;
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Transition {
+    pub from: ContextId,
+    pub object: ObjectName,
+    pub to: ContextId,
+}
+
+pub struct Transitions {
+    entries: Vec<Transition>,
+}
+
+impl Transitions {
+    pub fn new() -> Self {
+        Self {
+            entries: Vec::with_capacity(POLICY_TRANSITIONS_MAX),
+        }
+    }
+
+    pub fn entries(&self) -> &[Transition] {
+        &self.entries
+    }
+
+    pub fn find(&self, from: ContextId, object: &Object<'_>) -> Option<ContextId> {
+        let place = self.place_of(from, object)?;
+        Some(self.entries[place].to)
+    }
+
+    /// The caller has checked that it does not exist.
+    pub fn add(&mut self, transition: Transition) -> Result<(), Full> {
+        if self.entries.len() == POLICY_TRANSITIONS_MAX {
+            return Err(Full);
+        }
+        self.entries.push(transition);
+        Ok(())
+    }
+
+    pub fn remove(&mut self, from: ContextId, object: &Object<'_>) -> Option<Transition> {
+        let place = self.place_of(from, object)?;
+        Some(self.entries.remove(place))
+    }
+
+    pub fn names(&self, context: ContextId) -> bool {
+        let mut all = self.entries.iter();
+        all.any(|transition| transition.from == context || transition.to == context)
+    }
+
+    fn place_of(&self, from: ContextId, object: &Object<'_>) -> Option<usize> {
+        self.entries.iter().position(|transition| {
+            transition.from == from && transition.object.as_object() == *object
+        })
+    }
+}
+
+/// Refuses a transition that would gain rights.
+///
+/// An untrusted context must keep its level: a higher one could read more, a lower one
+/// could write to more. A trusted context may write everywhere anyway, so it only must not
+/// rise.
+pub fn check_harm(from: &Context, to: &Context) -> Result<(), PolicyError> {
+    if to.is_trusted && !from.is_trusted {
+        return Err(PolicyError::TransitionGainsTrust);
+    }
+    if !from.capabilities.contains_all(to.capabilities) {
+        return Err(PolicyError::TransitionGainsCapabilities);
+    }
+    match from.is_trusted {
+        true if to.level > from.level => Err(PolicyError::TransitionRaisesLevel),
+        false if to.level != from.level => Err(PolicyError::TransitionChangesLevel),
+        _ => Ok(()),
+    }
+}

@@ -1,0 +1,235 @@
+//! Chooses one of several back ends. All algorithms go by their weights.
+//!
+//! `source` gives every back end as many lots as its weight and takes the highest one for the client. So each client
+//! always comes to the same back end, on every node, and when one of N is gone, only its own clients move.
+
+use crate::backend::Backend;
+use core::net::IpAddr;
+use rayos_base::prng::Prng;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Algorithm {
+    RoundRobin,
+    LeastConnections,
+    Source,
+    Random,
+}
+
+impl Algorithm {
+    pub const ALL: [Self; 4] = [
+        Self::RoundRobin,
+        Self::LeastConnections,
+        Self::Source,
+        Self::Random,
+    ];
+
+    /// As HAProxy calls it.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::RoundRobin => "roundrobin",
+            Self::LeastConnections => "leastconn",
+            Self::Source => "source",
+            Self::Random => "random",
+        }
+    }
+}
+
+/// The place of the one chosen for this client. `share` is what a back end gets of all, and 0 if it may not be chosen.
+pub fn choose(
+    algorithm: Algorithm,
+    backends: &mut [Backend],
+    share: &dyn Fn(&Backend) -> u64,
+    client: u64,
+    prng: &mut Prng,
+) -> Option<usize> {
+    match algorithm {
+        Algorithm::RoundRobin => in_turn(backends, share, |_| 0),
+        Algorithm::LeastConnections => in_turn(backends, share, |backend| backend.open as u64 + 1),
+        Algorithm::Source => highest_lot(backends, share, client),
+        Algorithm::Random => {
+            let mut draw = || by_share(backends.iter().map(share), prng);
+            let (one, other) = (draw()?, draw()?);
+            let load = |place: usize| {
+                let backend = &backends[place];
+                load(backend.open as u64 + 1, share(backend))
+            };
+            Some(if load(other) < load(one) { other } else { one })
+        }
+    }
+}
+
+/// One of them at random, each as often as its share of all.
+pub fn by_share(shares: impl Iterator<Item = u64> + Clone, prng: &mut Prng) -> Option<usize> {
+    let mut drawn = prng.below(shares.clone().sum());
+    shares.enumerate().find_map(|(place, share)| {
+        let is_it = drawn < share;
+        drawn = drawn.saturating_sub(share);
+        is_it.then_some(place)
+    })
+}
+
+/// The least busy; among those the one whose turn it is. Each gets credit by its share, and whoever is chosen pays for
+/// all, so that turns of unequal weights are spread evenly.
+fn in_turn(
+    backends: &mut [Backend],
+    share: &dyn Fn(&Backend) -> u64,
+    busy: fn(&Backend) -> u64,
+) -> Option<usize> {
+    let mut paid = 0;
+    let mut best = None;
+    for (place, backend) in backends.iter_mut().enumerate() {
+        let share = share(backend);
+        if share == 0 {
+            continue;
+        }
+        backend.credit += share as i64;
+        paid += share as i64;
+        let rank = (load(busy(backend), share), -backend.credit);
+        if best.is_none_or(|(least, _)| rank < least) {
+            best = Some((rank, place));
+        }
+    }
+    let (_, place) = best?;
+    backends[place].credit -= paid;
+    Some(place)
+}
+
+/// How busy it is for its share, in a unit of no meaning.
+fn load(busy: u64, share: u64) -> u64 {
+    (busy << 32) / share.max(1)
+}
+
+fn highest_lot(
+    backends: &[Backend],
+    share: &dyn Fn(&Backend) -> u64,
+    client: u64,
+) -> Option<usize> {
+    let candidates = backends.iter().enumerate();
+    let candidates = candidates.filter(|(_, backend)| share(backend) > 0);
+    let best = candidates.max_by_key(|(_, backend)| {
+        let lots = 0..u64::from(backend.weight);
+        lots.map(|lot| mix(client ^ mix(backend.identity.wrapping_add(lot))))
+            .max()
+    });
+    best.map(|(place, _)| place)
+}
+
+/// A number that says nothing of the bytes, and is the same on every node.
+pub fn digest(bytes: &[u8]) -> u64 {
+    let start = 0xcbf2_9ce4_8422_2325;
+    let hash = bytes.iter().fold(start, |hash: u64, byte| {
+        (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3)
+    });
+    mix(hash)
+}
+
+pub fn digest_of_address(address: IpAddr) -> u64 {
+    match address {
+        IpAddr::V4(address) => digest(&address.octets()),
+        IpAddr::V6(address) => digest(&address.octets()),
+    }
+}
+
+/// The end of MurmurHash3: every bit in changes half of the bits out.
+const fn mix(mut word: u64) -> u64 {
+    word = (word ^ (word >> 33)).wrapping_mul(0xff51_afd7_ed55_8ccd);
+    word = (word ^ (word >> 33)).wrapping_mul(0xc4ce_b9fe_1a85_ec53);
+    word ^ (word >> 33)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use core::net::{IpAddr, Ipv4Addr};
+    use rayos_socket::packet::Endpoint;
+    use std::vec::Vec;
+
+    const CLIENTS: u64 = 20_000;
+
+    fn backends(weights: &[u8]) -> Vec<Backend> {
+        let weights = weights.iter().enumerate();
+        let backends = weights.map(|(place, weight)| {
+            let address = IpAddr::V4(Ipv4Addr::new(10, 0, 0, place as u8));
+            Backend::new(Endpoint { address, port: 80 }, *weight)
+        });
+        backends.collect()
+    }
+
+    fn weight(backend: &Backend) -> u64 {
+        backend.weight.into()
+    }
+
+    /// Whom each client gets.
+    fn choices(algorithm: Algorithm, backends: &mut [Backend]) -> Vec<usize> {
+        let prng = &mut Prng::new(1);
+        let clients = 0..CLIENTS;
+        let choice = clients.map(|client| choose(algorithm, backends, &weight, mix(client), prng));
+        choice.map(|it| it.expect("there are some")).collect()
+    }
+
+    #[test]
+    fn each_gets_its_share_whatever_the_algorithm() {
+        for algorithm in [Algorithm::RoundRobin, Algorithm::Source] {
+            let mut backends = backends(&[1, 2, 7]);
+            let choices = choices(algorithm, &mut backends);
+            for (place, weight) in [1, 2, 7].into_iter().enumerate() {
+                let count = choices.iter().filter(|it| **it == place).count() as u64;
+                let expected = CLIENTS * weight / 10;
+                assert!(count.abs_diff(expected) < CLIENTS / 100, "{algorithm:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn turns_are_spread_evenly() {
+        let mut backends = backends(&[5, 1, 1]);
+        let turns = choices(Algorithm::RoundRobin, &mut backends);
+        assert_eq!(turns[..7], [0, 0, 1, 0, 2, 0, 0]);
+        assert_eq!(turns[..7], turns[7..14]);
+    }
+
+    #[test]
+    fn when_one_of_ten_goes_only_its_own_clients_move() {
+        let mut backends = backends(&[1; 10]);
+        let before = choices(Algorithm::Source, &mut backends);
+        backends[3].weight = 0;
+        let after = choices(Algorithm::Source, &mut backends);
+        let moved = before
+            .iter()
+            .zip(&after)
+            .filter(|(one, other)| one != other);
+        let moved: Vec<_> = moved.map(|(one, _)| *one).collect();
+        assert!(moved.iter().all(|place| *place == 3));
+        let share = moved.len() as u64 * 100 / CLIENTS;
+        assert!((9..=11).contains(&share), "{share} % have moved");
+    }
+
+    #[test]
+    fn the_least_busy_for_its_weight_is_next_and_idle_ones_take_turns() {
+        for algorithm in [Algorithm::LeastConnections, Algorithm::Random] {
+            let mut backends = backends(&[1, 1, 2]);
+            let prng = &mut Prng::new(1);
+            for _ in 0..400 {
+                let place = choose(algorithm, &mut backends, &weight, 0, prng);
+                backends[place.expect("there are some")].open += 1;
+            }
+            let open: Vec<_> = backends.iter().map(|it| it.open).collect();
+            for (open, expected) in open.into_iter().zip([100_usize, 100, 200]) {
+                assert!(open.abs_diff(expected) <= 8, "{algorithm:?}: {open}");
+            }
+        }
+        let mut idle = backends(&[1; 4]);
+        let turns = choices(Algorithm::LeastConnections, &mut idle);
+        assert_eq!(turns[..5], [0, 1, 2, 3, 0]);
+    }
+
+    #[test]
+    fn who_has_no_share_is_never_chosen() {
+        for algorithm in Algorithm::ALL {
+            let mut backends = backends(&[0, 3, 0]);
+            assert!(choices(algorithm, &mut backends).iter().all(|it| *it == 1));
+            let nobody = choose(algorithm, &mut backends, &|_| 0, 1, &mut Prng::new(1));
+            assert_eq!(nobody, None);
+        }
+    }
+}

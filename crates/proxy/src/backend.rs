@@ -1,0 +1,223 @@
+//! A back end: where it is, whether it gets connections, and how they went.
+//!
+//! Invariant: it gets new ones only while checks have not found it unhealthy and nobody has taken it out of service.
+
+use crate::algorithm::digest;
+use crate::breaker::{self, Breaker};
+use crate::health::Health;
+use crate::probe::Probe;
+use crate::rate::Rate;
+use rayos_base::fixed::Text;
+use rayos_base::histogram::Histogram;
+use rayos_base::log::Level;
+use rayos_base::log::Tell;
+use rayos_base::membership::Region;
+use rayos_base::time::{Duration, Instant};
+use rayos_socket::packet::Endpoint;
+
+pub const WEIGHT_MAX: u8 = 100;
+
+/// Names a back end of a group for good.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Number(pub u32);
+
+/// What a person wants of it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Duty {
+    Active,
+    /// Connections that are open may end by themselves; then it is offline.
+    Draining,
+    Offline,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum State {
+    Healthy,
+    /// Its last check failed, but too few in a row to make it unhealthy.
+    Degraded,
+    Unhealthy,
+    Draining,
+    Offline,
+}
+
+impl State {
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Healthy => "healthy",
+            Self::Degraded => "degraded",
+            Self::Unhealthy => "unhealthy",
+            Self::Draining => "draining",
+            Self::Offline => "offline",
+        }
+    }
+}
+
+counters! {
+    /// What a back end got, and what became of it.
+    pub struct BackendCounters: "backend" {
+        /// Connections that a back end has taken.
+        connections,
+        /// Requests to a back end: each time that the client spoke and an answer was due.
+        requests,
+        /// Connections that could not be made to a back end.
+        refused,
+        /// Connections that a back end has broken off.
+        broken,
+        /// Answers of an instance with a status of 5xx.
+        server_errors,
+        /// Bytes from clients to a back end.
+        sent_bytes,
+        /// Bytes from a back end to clients.
+        received_bytes,
+        /// From a request until a back end began to answer.
+        latency: Histogram,
+    }
+}
+
+pub struct Backend {
+    pub number: Number,
+    pub address: Endpoint,
+    pub weight: u8,
+    pub region: Option<Region>,
+    /// This node has a region, and the back end has another.
+    pub is_remote: bool,
+    pub duty: Duty,
+    pub health: Health,
+    pub breaker: Breaker,
+    /// Why it is unhealthy.
+    pub problem: Text<48>,
+    /// Its state has changed, and the log does not say so yet.
+    pub is_news: bool,
+    /// Since when it gets more and more, after it was unhealthy.
+    back_since: Option<Instant>,
+    pub check_at: Instant,
+    pub probe: Option<Probe>,
+    /// Connections that are open or being opened.
+    pub open: usize,
+    /// What it is owed by the others, in turns.
+    pub credit: i64,
+    /// It is no longer wanted, and goes with its last connection.
+    pub is_leaving: bool,
+    /// The same number on every node.
+    pub identity: u64,
+    pub counters: BackendCounters,
+    pub rate: Rate,
+}
+
+impl Backend {
+    pub fn new(address: Endpoint, weight: u8) -> Self {
+        let name = Text::<64>::format(format_args!("{address}"));
+        Self {
+            number: Number(0),
+            address,
+            weight,
+            region: None,
+            is_remote: false,
+            duty: Duty::Active,
+            health: Health::new(),
+            breaker: Breaker::default(),
+            problem: Text::new(),
+            is_news: false,
+            back_since: None,
+            check_at: Instant::ZERO,
+            probe: None,
+            open: 0,
+            credit: 0,
+            is_leaving: false,
+            identity: digest(name.as_bytes()),
+            counters: BackendCounters::default(),
+            rate: Rate::default(),
+        }
+    }
+
+    pub fn state(&self, now: Instant) -> State {
+        let is_closed = self.breaker.state(now) == breaker::State::Closed;
+        match self.duty {
+            Duty::Draining => State::Draining,
+            Duty::Offline => State::Offline,
+            Duty::Active if !self.health.is_well || !is_closed => State::Unhealthy,
+            Duty::Active if self.health.has_failed => State::Degraded,
+            Duty::Active => State::Healthy,
+        }
+    }
+
+    /// Only the back ends with the lowest rank get traffic: healthy before degraded, then near before remote.
+    pub const fn rank(&self) -> (bool, bool) {
+        (self.health.has_failed, self.is_remote)
+    }
+
+    /// May it be asked when nobody else can? Failures count less than checks then.
+    pub fn is_last_hope(&self) -> bool {
+        self.duty == Duty::Active && self.health.is_well
+    }
+
+    /// What it gets of all connections: 0 while it may have none, and less than its weight while it warms up.
+    pub fn share(&self, now: Instant, slow_start: Duration) -> u64 {
+        let is_open = self.breaker.state(now) == breaker::State::Open;
+        if self.duty != Duty::Active || !self.health.is_well || is_open {
+            return 0;
+        }
+        let whole = u64::from(self.weight) * 1000;
+        let warm = self.back_since.map_or(slow_start, |since| now.since(since));
+        if warm >= slow_start {
+            return whole;
+        }
+        // An hour of nanoseconds times the whole share still fits.
+        (whole * warm.as_nanos() / slow_start.as_nanos()).max(1)
+    }
+
+    /// It has been found well or unwell, by checks or by what it did with connections.
+    pub fn turn(&mut self, now: Instant, problem: Option<&str>) {
+        self.is_news = true;
+        self.problem.set_cut(problem.unwrap_or_default());
+        self.back_since = problem.is_none().then_some(now);
+    }
+
+    /// Logs what has become of it, as a part of the named one.
+    pub fn tell(&self, now: Instant, name: &str, log: &mut Tell<'_>) {
+        let (address, state) = (self.address, self.state(now));
+        let (level, why) = match state {
+            State::Unhealthy => (Level::Warn, self.problem.as_str()),
+            _ => (Level::Info, ""),
+        };
+        let colon = if why.is_empty() { "" } else { ": " };
+        let state = state.name();
+        let text = format_args!("{name}: {address} is {state}{colon}{why}");
+        log(level, text);
+    }
+
+    /// Were its connections told to end?
+    pub fn is_cut(&self) -> bool {
+        self.duty == Duty::Offline
+    }
+
+    /// An open connection is over.
+    pub fn on_end(&mut self) {
+        invariant!(self.open > 0, "a connection of a back end has ended twice");
+        self.open = self.open.saturating_sub(1);
+        if self.duty == Duty::Draining && self.open == 0 {
+            self.duty = Duty::Offline;
+            self.is_news = true;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use core::net::{IpAddr, Ipv4Addr};
+
+    #[test]
+    fn one_that_was_unhealthy_gets_its_share_little_by_little() {
+        let address = IpAddr::V4(Ipv4Addr::LOCALHOST);
+        let mut backend = Backend::new(Endpoint { address, port: 80 }, 2);
+        let at = |seconds| Instant::ZERO + Duration::from_secs(seconds);
+        let slow_start = Duration::from_secs(10);
+        assert_eq!(backend.share(at(0), slow_start), 2000);
+        backend.turn(at(5), Some("connection refused"));
+        backend.turn(at(20), None);
+        let shares = [20, 21, 25, 30, 99].map(|now| backend.share(at(now), slow_start));
+        assert_eq!(shares, [1, 200, 1000, 2000, 2000]);
+        assert_eq!(backend.share(at(20), Duration::ZERO), 2000);
+    }
+}

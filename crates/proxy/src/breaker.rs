@@ -1,0 +1,115 @@
+//! A circuit breaker: who fails several times in a row gets a break.
+//!
+//! Behind the break it gets a single try. The first break is `WAIT_LEAST`; each try that fails doubles it, up to `WAIT_MOST`.
+
+use rayos_base::time::{Duration, Instant};
+
+const FAILURES_MAX: u8 = 3;
+const WAIT_LEAST: Duration = Duration::from_secs(1);
+const WAIT_MOST: Duration = Duration::from_secs(4);
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum State {
+    Closed,
+    Open,
+    /// The next try decides.
+    HalfOpen,
+}
+
+impl State {
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Closed => "closed",
+            Self::Open => "open",
+            Self::HalfOpen => "half-open",
+        }
+    }
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct Breaker {
+    /// In a row.
+    pub failures: u8,
+    /// Set while it is not closed.
+    until: Option<Instant>,
+    wait: Duration,
+    is_trying: bool,
+}
+
+impl Breaker {
+    pub fn state(&self, now: Instant) -> State {
+        match self.until {
+            None => State::Closed,
+            Some(until) if now < until => State::Open,
+            Some(_) => State::HalfOpen,
+        }
+    }
+
+    /// Something is given to it. Until that is answered, a half-open one gets nothing more.
+    pub fn on_try(&mut self, now: Instant) {
+        if self.state(now) == State::HalfOpen {
+            self.until = Some(now + self.wait);
+            self.is_trying = true;
+        }
+    }
+
+    /// Says whether it has closed by that.
+    pub fn on_success(&mut self) -> bool {
+        let was_closed = self.until.is_none();
+        *self = Self::default();
+        !was_closed
+    }
+
+    /// Says whether it has opened by that.
+    pub fn on_failure(&mut self, now: Instant) -> bool {
+        self.failures = self.failures.saturating_add(1);
+        let was_closed = self.until.is_none();
+        // What had begun before it opened says nothing new.
+        let counts = was_closed || core::mem::take(&mut self.is_trying);
+        if self.failures < FAILURES_MAX || !counts {
+            return false;
+        }
+        self.wait = self.wait.plus(self.wait).clamp(WAIT_LEAST, WAIT_MOST);
+        self.until = Some(now + self.wait);
+        was_closed
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(millis: u64) -> Instant {
+        Instant::ZERO + Duration::from_millis(millis)
+    }
+
+    #[test]
+    fn it_opens_after_three_failures_in_a_row_and_closes_after_a_try() {
+        let mut breaker = Breaker::default();
+        assert!(!breaker.on_failure(at(0)) && !breaker.on_failure(at(0)));
+        assert!(!breaker.on_success());
+        assert!(!breaker.on_failure(at(0)) && !breaker.on_failure(at(0)));
+        assert!(breaker.on_failure(at(0)) && !breaker.on_failure(at(0)));
+        assert_eq!(breaker.state(at(999)), State::Open);
+        assert_eq!(breaker.state(at(1000)), State::HalfOpen);
+        breaker.on_try(at(1000));
+        assert_eq!(breaker.state(at(1000)), State::Open, "one try at a time");
+        assert!(breaker.on_success());
+        assert_eq!(breaker.state(at(1000)), State::Closed);
+    }
+
+    #[test]
+    fn each_try_that_fails_makes_the_next_one_come_later() {
+        let mut breaker = Breaker::default();
+        for _ in 0..9 {
+            breaker.on_failure(at(0));
+        }
+        let mut now = at(1000);
+        for seconds in [2, 4, 4, 4] {
+            assert_eq!(breaker.state(now), State::HalfOpen);
+            breaker.on_try(now);
+            assert!(!breaker.on_failure(now));
+            now = now + Duration::from_secs(seconds);
+        }
+    }
+}

@@ -1,0 +1,38 @@
+//! What the store says of an instance.
+
+use crate::settings::{COUNT, count};
+use rayos_base::membership::{Region, parse_region};
+use rayos_base::options::Choice;
+
+pub struct Instance {
+    pub weight: u8,
+    pub region: Option<Region>,
+}
+
+impl Default for Instance {
+    fn default() -> Self {
+        Self {
+            weight: 1,
+            region: None,
+        }
+    }
+}
+
+pub const INSTANCE_OPTIONS: &[Choice<Instance>] = &[
+    Choice {
+        name: "--weight",
+        expected: COUNT,
+        set: |instance, word| {
+            instance.weight = count(word)?;
+            Some(())
+        },
+    },
+    Choice {
+        name: "--region",
+        expected: "at most 32 letters, digits and -",
+        set: |instance, word| {
+            instance.region = Some(parse_region(word).ok()?);
+            Some(())
+        },
+    },
+];

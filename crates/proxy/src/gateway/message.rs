@@ -1,0 +1,421 @@
+//! The heads of HTTP/1.x messages on their way through the mesh.
+//!
+//! What two servers could understand differently is refused (RFC 9112, 11.2). Headers that are meant for one connection
+//! stay behind.
+
+use super::body::Body;
+use alloc::vec::Vec;
+use core::net::IpAddr;
+use httparse::{Header, Status as Parsed};
+use rayos_base::fixed::Vec as Few;
+use rayos_base::limits::{HTTP_HEADER_BYTES_MAX, HTTP_HEADERS_MAX};
+use rayos_http::{Chunked, Status};
+use rayos_socket::stream::{StreamId, Streams};
+
+type Headers<'a> = Few<Header<'a>, HTTP_HEADERS_MAX>;
+
+/// Why a request is not passed on.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Refusal(pub Status, pub &'static str);
+
+const HOPS_MAX: usize = 8;
+const MALFORMED: Refusal = Refusal(Status::BAD_REQUEST, "this is not a valid HTTP/1.x request");
+const BAD_LENGTH: Refusal = Refusal(Status::BAD_REQUEST, "the length of the body is ambiguous");
+const TOO_LONG: Refusal = Refusal(
+    Status::HEADERS_TOO_LARGE,
+    "the headers are longer than 8192 bytes, or more than 64",
+);
+pub const LONG_ANSWER: &str =
+    "the headers of the answer are longer than 8192 bytes, or more than 64";
+
+pub struct Request<'a> {
+    pub method: &'a str,
+    /// Without the scheme and the host that proxies are told.
+    pub target: &'a str,
+    /// The name without the port.
+    pub host: &'a str,
+    headers: Headers<'a>,
+    pub body: Body,
+    pub is_version_1_1: bool,
+    pub keeps_alive: bool,
+    /// It wants another protocol, such as WebSocket.
+    pub upgrades: bool,
+    is_https: bool,
+    /// Bytes of the head.
+    pub length: usize,
+}
+
+/// What headers say of the connection and of the body.
+#[derive(Default)]
+struct Fields {
+    length: Option<u64>,
+    is_chunked: bool,
+    closes: bool,
+    keeps_alive: bool,
+    upgrades: bool,
+}
+
+impl Fields {
+    fn read(headers: &[Header<'_>]) -> Option<Self> {
+        let mut fields = Self::default();
+        for header in headers {
+            let value = header.value.trim_ascii();
+            let is = |name: &str| header.name.eq_ignore_ascii_case(name);
+            if is("content-length") {
+                let is_number = !value.is_empty() && value.iter().all(u8::is_ascii_digit);
+                let digits = core::str::from_utf8(value).ok().filter(|_| is_number)?;
+                if fields.length.replace(digits.parse().ok()?).is_some() {
+                    return None;
+                }
+            } else if is("transfer-encoding") {
+                if fields.is_chunked || !value.eq_ignore_ascii_case(b"chunked") {
+                    return None;
+                }
+                fields.is_chunked = true;
+            } else if is("connection") {
+                for option in value.split(|byte| *byte == b',').map(<[u8]>::trim_ascii) {
+                    fields.closes |= option.eq_ignore_ascii_case(b"close");
+                    fields.keeps_alive |= option.eq_ignore_ascii_case(b"keep-alive");
+                    fields.upgrades |= option.eq_ignore_ascii_case(b"upgrade");
+                }
+            }
+        }
+        (!fields.is_chunked || fields.length.is_none()).then_some(fields)
+    }
+
+    /// `None` without any sign of a body.
+    fn body(&self) -> Option<Body> {
+        match self.is_chunked {
+            true => Some(Body::Chunks(Chunked::with_long_trailers())),
+            false => self.length.map(Body::Length),
+        }
+    }
+}
+
+impl<'a> Request<'a> {
+    /// `None` as long as the head is not there whole.
+    pub fn parse(bytes: &'a [u8]) -> Result<Option<Self>, Refusal> {
+        let mut room = [httparse::EMPTY_HEADER; HTTP_HEADERS_MAX];
+        let mut parsed = httparse::Request::new(&mut room);
+        let length = match parsed.parse(bytes) {
+            Ok(Parsed::Complete(length)) => length,
+            Ok(Parsed::Partial) if bytes.len() < HTTP_HEADER_BYTES_MAX => return Ok(None),
+            Ok(Parsed::Partial) | Err(httparse::Error::TooManyHeaders) => return Err(TOO_LONG),
+            Err(_) => return Err(MALFORMED),
+        };
+        let fields = Fields::read(parsed.headers).ok_or(BAD_LENGTH)?;
+        let mut headers = Headers::new();
+        headers
+            .extend_from_slice(parsed.headers)
+            .map_err(|_| TOO_LONG)?;
+        // Every node on the way adds one.
+        let hops = headers
+            .iter()
+            .filter(|it| it.name.eq_ignore_ascii_case("x-forwarded-for"));
+        if hops.count() >= HOPS_MAX {
+            return Err(Refusal(
+                Status::BAD_GATEWAY,
+                "loop detected: the request has passed too many proxies",
+            ));
+        }
+        let is_version_1_1 = parsed.version == Some(1);
+        if fields.is_chunked && !is_version_1_1 {
+            // Chunks are unknown to HTTP/1.0: a server may take them for the next request (RFC 9112, 6.1).
+            return Err(BAD_LENGTH);
+        }
+        let target = parsed.path.ok_or(MALFORMED)?;
+        let (named, target) = split_target(target).ok_or(MALFORMED)?;
+        let mut hosts = headers
+            .iter()
+            .filter(|it| it.name.eq_ignore_ascii_case("host"));
+        let host = hosts.next().map(|it| core::str::from_utf8(it.value));
+        if hosts.next().is_some() || (host.is_none() && is_version_1_1) {
+            return Err(Refusal(
+                Status::BAD_REQUEST,
+                "exactly one Host header is needed",
+            ));
+        }
+        let host = host.unwrap_or(Ok("")).map_err(|_| MALFORMED)?;
+        let mut upgrades = fields.upgrades;
+        for header in headers.iter_mut() {
+            if let Some(named) = named.filter(|_| header.name.eq_ignore_ascii_case("host")) {
+                // The instance must see the host by which the request was routed (RFC 9112, 3.2.2).
+                header.value = named.as_bytes();
+            } else if header.name.eq_ignore_ascii_case("upgrade") {
+                // A tunnel that speaks HTTP/2 would carry requests past all routes and rate limits.
+                upgrades &= !header
+                    .value
+                    .windows(3)
+                    .any(|it| it.eq_ignore_ascii_case(b"h2c"));
+            }
+        }
+        Ok(Some(Self {
+            // After CONNECT, the instance would take other clients' requests for data of a tunnel.
+            method: parsed
+                .method
+                .filter(|it| *it != "CONNECT")
+                .ok_or(MALFORMED)?,
+            target,
+            host: without_port(named.unwrap_or(host).trim()),
+            headers,
+            body: fields.body().unwrap_or(Body::NONE),
+            is_version_1_1,
+            keeps_alive: !fields.closes && (is_version_1_1 || fields.keeps_alive),
+            upgrades,
+            is_https: false,
+            length,
+        }))
+    }
+
+    pub fn header(&self, name: &str) -> Option<&'a [u8]> {
+        let mut headers = self.headers.iter();
+        let found = headers.find(|it| it.name.eq_ignore_ascii_case(name));
+        found.map(|it| it.value)
+    }
+
+    pub fn cookie(&self, name: &str) -> Option<&'a [u8]> {
+        let mut pairs = self.header("cookie")?.split(|byte| *byte == b';');
+        pairs.find_map(|pair| {
+            pair.trim_ascii()
+                .strip_prefix(name.as_bytes())?
+                .strip_prefix(b"=")
+        })
+    }
+
+    /// May it be sent twice without doing more than once (RFC 9110, 9.2.2)?
+    pub fn is_repeatable(&self) -> bool {
+        let methods = ["GET", "HEAD", "OPTIONS", "PUT", "DELETE", "TRACE"];
+        methods.contains(&self.method)
+    }
+
+    /// It came over TLS, whatever its own headers say.
+    pub fn mark_as_https(&mut self) {
+        self.is_https = true;
+        self.headers
+            .retain(|it| !it.name.eq_ignore_ascii_case("x-forwarded-proto"));
+    }
+
+    /// As the back end gets it, with the client's address.
+    pub fn write(&self, client: IpAddr, out: &mut Vec<u8>) {
+        let version = if self.is_version_1_1 { "1.1" } else { "1.0" };
+        for part in [self.method, " ", self.target, " HTTP/", version, "\r\n"] {
+            out.extend_from_slice(part.as_bytes());
+        }
+        if !self.is_version_1_1 {
+            out.extend_from_slice(b"Connection: keep-alive\r\n");
+        }
+        write_headers(&self.headers, self.upgrades, out);
+        if self.is_https {
+            out.extend_from_slice(b"X-Forwarded-Proto: https\r\n");
+        }
+        out.extend_from_slice(alloc::format!("X-Forwarded-For: {client}\r\n\r\n").as_bytes());
+    }
+}
+
+/// Host and path of `http://host/path`, which proxies are asked for; or only the path.
+fn split_target(target: &str) -> Option<(Option<&str>, &str)> {
+    if target.starts_with('/') || target == "*" {
+        return Some((None, target));
+    }
+    let rest = target.split_once("://").map(|(_, rest)| rest)?;
+    let end = rest.find('/')?;
+    Some((rest.get(..end), rest.get(end..)?))
+}
+
+pub fn without_port(host: &str) -> &str {
+    match host.strip_prefix('[') {
+        Some(rest) => rest.split(']').next().unwrap_or_default(),
+        None => host.split(':').next().unwrap_or_default(),
+    }
+}
+
+pub struct Response<'a> {
+    pub status: u16,
+    reason: &'a str,
+    headers: Headers<'a>,
+    pub body: Body,
+    /// Does the back end take another request behind it?
+    pub keeps_alive: bool,
+    pub length: usize,
+}
+
+impl<'a> Response<'a> {
+    /// `None` as long as the head is not there whole. An answer to HEAD has no body.
+    pub fn parse(bytes: &'a [u8], is_to_head: bool) -> Result<Option<Self>, &'static str> {
+        const MALFORMED: &str = "the answer is not valid HTTP";
+        let mut room = [httparse::EMPTY_HEADER; HTTP_HEADERS_MAX];
+        let mut parsed = httparse::Response::new(&mut room);
+        let length = match parsed.parse(bytes) {
+            Ok(Parsed::Complete(length)) => length,
+            Ok(Parsed::Partial) if bytes.len() < HTTP_HEADER_BYTES_MAX => return Ok(None),
+            Ok(Parsed::Partial) | Err(httparse::Error::TooManyHeaders) => return Err(LONG_ANSWER),
+            Err(_) => return Err(MALFORMED),
+        };
+        let status = parsed.code.ok_or(MALFORMED)?;
+        let fields = Fields::read(parsed.headers).ok_or(MALFORMED)?;
+        if fields.is_chunked && parsed.version != Some(1) {
+            return Err(MALFORMED);
+        }
+        let mut headers = Headers::new();
+        headers
+            .extend_from_slice(parsed.headers)
+            .map_err(|_| MALFORMED)?;
+        let is_empty = is_to_head || matches!(status, 100..200 | 204 | 304);
+        let body = match is_empty {
+            true => Body::NONE,
+            false => fields.body().unwrap_or(Body::Stream),
+        };
+        let is_usual = parsed.version == Some(1) || fields.keeps_alive;
+        let keeps_alive = is_usual && !fields.closes && !matches!(body, Body::Stream);
+        Ok(Some(Self {
+            status,
+            reason: parsed.reason.unwrap_or_default(),
+            headers,
+            body,
+            keeps_alive,
+            length,
+        }))
+    }
+
+    /// As the client gets it.
+    pub fn write(&self, connection: &str, out: &mut Vec<u8>) {
+        let (status, reason) = (self.status, self.reason);
+        out.extend_from_slice(alloc::format!("HTTP/1.1 {status} {reason}\r\n").as_bytes());
+        write_headers(&self.headers, status == 101, out);
+        out.extend_from_slice(connection.as_bytes());
+        out.extend_from_slice(b"\r\n");
+    }
+}
+
+/// All but those that concern one connection only (RFC 9110, 7.6.1).
+fn write_headers(headers: &[Header<'_>], upgrades: bool, out: &mut Vec<u8>) {
+    const OF_CONNECTION: [&str; 4] = ["connection", "keep-alive", "proxy-connection", "te"];
+    // Without them the next server would see another end of the message, whatever `Connection` names.
+    const OF_MESSAGE: [&str; 3] = ["host", "content-length", "transfer-encoding"];
+    let connection = |it: &&Header<'_>| it.name.eq_ignore_ascii_case("connection");
+    for header in headers {
+        let is = |name: &str| header.name.eq_ignore_ascii_case(name);
+        let is_named = |it: &Header<'_>| {
+            let mut named = it.value.split(|byte| *byte == b',');
+            named.any(|name| {
+                name.trim_ascii()
+                    .eq_ignore_ascii_case(header.name.as_bytes())
+            })
+        };
+        let stays = OF_CONNECTION.into_iter().any(is)
+            || (headers.iter().filter(connection).any(is_named) && !OF_MESSAGE.into_iter().any(is))
+            // Only this node knows how the client has connected.
+|| is("x-forwarded-proto")
+            || is("upgrade");
+        if !stays || (upgrades && is("upgrade")) {
+            out.extend_from_slice(header.name.as_bytes());
+            out.extend_from_slice(b": ");
+            out.extend_from_slice(header.value);
+            out.extend_from_slice(b"\r\n");
+        }
+    }
+    if upgrades {
+        out.extend_from_slice(b"Connection: upgrade\r\n");
+    }
+}
+
+/// Collects what arrives until `parse` finds a whole head and says how long it is. What is behind it stays.
+pub fn read_head<T, E>(
+    heard: &mut Vec<u8>,
+    from: StreamId,
+    streams: &mut dyn Streams,
+    mut parse: impl FnMut(&[u8]) -> Result<Option<(usize, T)>, E>,
+) -> Result<Option<T>, E> {
+    loop {
+        let known = heard.len();
+        let bytes = streams.readable(from);
+        let count = bytes.len().min(HTTP_HEADER_BYTES_MAX.saturating_sub(known));
+        if count == 0 {
+            return Ok(None);
+        }
+        heard.extend_from_slice(&bytes[..count]);
+        if let Some((length, found)) = parse(heard)? {
+            streams.consume(from, length.saturating_sub(known));
+            return Ok(Some(found));
+        }
+        streams.consume(from, count);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::string::String;
+
+    fn passed(head: &str) -> String {
+        let request = Request::parse(head.as_bytes()).expect("it is valid");
+        let mut out = Vec::new();
+        let client = "10.0.0.9".parse().expect("an address");
+        request.expect("it is whole").write(client, &mut out);
+        String::from_utf8(out).expect("it is text")
+    }
+
+    #[test]
+    fn headers_of_one_connection_stay_behind() {
+        let head = "GET http://a.mesh/x HTTP/1.1\r\nHost: b\r\nConnection: close, X-Own\r\nX-Own: 1\r\nUpgrade: h2c\r\nAccept: */*\r\n\r\n";
+        let expected =
+            "GET /x HTTP/1.1\r\nHost: a.mesh\r\nAccept: */*\r\nX-Forwarded-For: 10.0.0.9\r\n\r\n";
+        assert_eq!(passed(head), expected);
+        let head = "GET / HTTP/1.1\r\nHost: b\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n";
+        let told = passed(head);
+        assert!(told.contains("Upgrade: websocket\r\nConnection: upgrade\r\n"));
+        assert!(!passed(&head.replace("websocket", "websocket, H2C")).contains("pgrade"));
+    }
+
+    #[test]
+    fn a_client_cannot_hide_where_its_body_ends() {
+        let kept = "Host: b\r\nContent-Length: 3\r\n";
+        let head =
+            std::format!("POST / HTTP/1.1\r\n{kept}Connection: content-length, Host\r\n\r\n");
+        assert!(passed(&head).contains(kept));
+        let kept = "Host: b\r\nTransfer-Encoding: chunked\r\n";
+        let head = std::format!("POST / HTTP/1.1\r\n{kept}Connection: Transfer-Encoding\r\n\r\n");
+        assert!(passed(&head).contains(kept));
+    }
+
+    #[test]
+    fn what_two_servers_could_read_differently_is_refused() {
+        for lines in [
+            "Content-Length: 3\r\nContent-Length: 3",
+            "Content-Length: 3\r\nTransfer-Encoding: chunked",
+            "Content-Length: +3",
+            "Transfer-Encoding: gzip, chunked",
+            "Transfer-Encoding : chunked",
+            "Host: other",
+            "X: 1\r\n folded",
+        ] {
+            let head = std::format!("POST / HTTP/1.1\r\nHost: a\r\n{lines}\r\n\r\n");
+            assert!(Request::parse(head.as_bytes()).is_err(), "{lines}");
+        }
+        let old = b"POST / HTTP/1.0\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n";
+        assert!(Request::parse(old).is_err());
+        assert!(Request::parse(b"CONNECT / HTTP/1.1\r\nHost: a\r\n\r\n").is_err());
+        assert!(Request::parse(b"GET / HTTP/1.1\r\n\r\n").is_err());
+        assert!(matches!(Request::parse(b"GET / HTTP/1.1\r\nHo"), Ok(None)));
+        let long = [b"GET /".as_slice(), &[b'a'; HTTP_HEADER_BYTES_MAX]].concat();
+        assert_eq!(Request::parse(&long).err(), Some(TOO_LONG));
+    }
+
+    #[test]
+    fn the_end_of_an_answer_depends_on_what_was_asked() {
+        let kind = |head: &str, is_to_head| {
+            let answer = Response::parse(head.as_bytes(), is_to_head);
+            let answer = answer.expect("it is valid").expect("it is whole");
+            (answer.body.is_done(), answer.keeps_alive)
+        };
+        let sized = "HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\n";
+        assert_eq!(kind(sized, false), (false, true));
+        assert_eq!(kind(sized, true), (true, true));
+        assert_eq!(
+            kind("HTTP/1.1 304 Not Modified\r\n\r\n", false),
+            (true, true)
+        );
+        assert_eq!(kind("HTTP/1.1 200 OK\r\n\r\n", false), (false, false));
+        assert_eq!(kind("HTTP/1.0 204 None\r\n\r\n", false), (true, false));
+    }
+}

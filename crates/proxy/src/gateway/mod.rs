@@ -1,0 +1,151 @@
+//! The service mesh: HTTP requests go to instances of the service they mean.
+//!
+//! Every node takes requests at `MESH_PORT`, and knows the same services, which the store holds.
+//! Limits: `SERVICES_MAX`, `INSTANCES_MAX`, `ROUTES_MAX`, and TCP's connections.
+
+mod answering;
+mod asked;
+mod body;
+mod budget;
+pub mod explain;
+mod heads;
+mod idle;
+pub mod instance;
+pub mod message;
+mod mirror;
+pub mod registry;
+pub mod routes;
+pub mod service;
+mod session;
+#[cfg(test)]
+mod tests;
+pub mod workload;
+
+use self::heads::Heads;
+use self::idle::Idle;
+use self::mirror::Mirrors;
+use self::registry::Registry;
+use self::session::{Around, Session};
+use crate::sessions::Sessions;
+use rayos_base::log::Tell;
+use rayos_base::metric::Usage;
+use rayos_base::time::Instant;
+use rayos_http::http2::Http2;
+use rayos_socket::stream::Streams;
+
+limits! {
+    /// Services of the mesh.
+    SERVICES_MAX = 256;
+    /// Instances of all services.
+    INSTANCES_MAX = 512;
+    /// Routes of the mesh.
+    ROUTES_MAX = 256;
+    /// Connections to instances that wait for another request.
+    IDLE_CONNECTIONS_MAX = 256;
+    /// Copies of requests on their way to mirrors.
+    MIRRORS_MAX = 32;
+    /// Bytes of a request that is mirrored.
+    MIRROR_BYTES_MAX = 32 * 1024;
+    /// Bytes of headers of all requests in the mesh beyond 2 KiB each; at most 1/32 of the heap.
+    LONG_HEADS_BYTES_MAX = 8 << 20;
+}
+
+/// Where every node takes requests for services.
+pub const MESH_PORT: u16 = 8000;
+/// The same with TLS.
+pub const MESH_TLS_PORT: u16 = 8443;
+/// New requests in a tick, so that the old ones are served as well.
+const ACCEPTS_A_STEP: usize = 256;
+
+pub struct Gateway {
+    pub registry: Registry,
+    heads: Heads,
+    mirrors: Mirrors,
+    sessions: Sessions<Session>,
+    pub idle: Idle,
+    pub http2: Http2,
+}
+
+impl Gateway {
+    pub fn new(heap_bytes: usize) -> Self {
+        Self {
+            registry: Registry::new(1),
+            heads: Heads::new(heap_bytes),
+            mirrors: Mirrors::default(),
+            sessions: Sessions::default(),
+            idle: Idle::default(),
+            http2: Http2::new(heap_bytes),
+        }
+    }
+
+    pub fn step(&mut self, now: Instant, streams: &mut dyn Streams) {
+        let streams = &mut self.http2.over(now, streams);
+        for service in &mut self.registry.services {
+            service.group.check(now, streams);
+        }
+        self.registry.forget_left();
+        for _ in 0..ACCEPTS_A_STEP {
+            let Some(client) = streams.accept(MESH_PORT) else {
+                break;
+            };
+            let peer = streams.remote(client).map(|peer| peer.address);
+            self.sessions.enter(client, Session::new(now, client, peer));
+        }
+        let around = &mut Around {
+            now,
+            registry: &mut self.registry,
+            idle: &mut self.idle,
+        };
+        self.sessions.step(now, streams, &mut |session, streams| {
+            self.heads.step(session, around, streams)
+        });
+        self.mirrors.step(around, streams);
+        self.idle.sweep(now, streams);
+    }
+
+    pub fn next_deadline(&self) -> Option<Instant> {
+        let services = self.registry.services.iter();
+        let checks = services.filter_map(|it| it.group.next_deadline());
+        let others = [
+            self.sessions.next_deadline(),
+            self.idle.next_deadline(),
+            self.mirrors.next_deadline(),
+            self.http2.next_deadline(),
+        ];
+        checks.chain(others.into_iter().flatten()).min()
+    }
+
+    pub fn has_connections(&self) -> bool {
+        self.sessions.len() > 0 || self.idle.len() > 0 || self.http2.next_deadline().is_some()
+    }
+
+    pub fn tell(&mut self, now: Instant, log: &mut Tell<'_>) {
+        let mut has_news = false;
+        for service in &mut self.registry.services {
+            let name = &service.name;
+            service.group.take_news(&mut |backend| {
+                has_news = true;
+                backend.tell(now, name, log);
+            });
+        }
+        if has_news {
+            // Whoever waits for an instance that has died may try another.
+            self.sessions.wake_all();
+        }
+    }
+
+    pub fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {
+        visit(&self.heads.usage());
+        visit(&self.registry.copies.usage());
+        let services = &self.registry.services;
+        let instances: usize = services.iter().map(|it| it.group.backends().len()).sum();
+        for (name, most, used) in [
+            ("SERVICES_MAX", SERVICES_MAX, services.len()),
+            ("INSTANCES_MAX", INSTANCES_MAX, instances),
+            ("ROUTES_MAX", ROUTES_MAX, self.registry.routes.len()),
+        ] {
+            visit(&Usage::of(name, most).used(used as u64));
+        }
+        visit(&self.http2.usage());
+    }
+}

@@ -1,0 +1,344 @@
+//! What all nodes know of services, their instances and routes.
+//!
+//! Each is a field of one hash of the store, with the words that were typed: `instance web 10.0.2.2:9001` holds
+//! `--weight 2`. So every node reads the same, and the newest node as the oldest.
+//! Limits: `SERVICES_MAX`, `INSTANCES_MAX`, `ROUTES_MAX`.
+
+use super::asked::Asked;
+use super::instance::{INSTANCE_OPTIONS, Instance};
+use super::message::{Refusal, Request};
+use super::mirror::Copies;
+use super::routes::{Facts, Route, normalized};
+use super::service::{Diversion, Service};
+use super::{INSTANCES_MAX, ROUTES_MAX, SERVICES_MAX};
+use crate::algorithm::{digest, digest_of_address};
+use crate::settings::{self, SERVICE_OPTIONS, SHARED_OPTIONS, Settings};
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::net::{IpAddr, SocketAddr};
+use rayos_base::membership::Region;
+use rayos_base::options::{Choice, read};
+use rayos_base::prng::Prng;
+use rayos_base::time::Instant;
+use rayos_http::Status;
+use rayos_socket::packet::Endpoint;
+
+const NO_SERVICE: Refusal = Refusal(
+    Status::NOT_FOUND,
+    "no route matches; name a service in the Host header",
+);
+const LIMITED: Refusal = Refusal(
+    Status::TOO_MANY_REQUESTS,
+    "the service gets more requests than it may",
+);
+
+pub const ROUTE_OPTIONS: &[Choice<Route>] = &[
+    Choice {
+        name: "--host",
+        expected: "a host without port or wildcard",
+        set: |route, word| {
+            route.host = word.into();
+            (!word.is_empty() && !word.contains([':', '/', '*'])).then_some(())
+        },
+    },
+    Choice {
+        name: "--path",
+        expected: "a path prefix, such as /api",
+        set: |route, word| {
+            route.path = normalized(word).into();
+            word.starts_with('/').then_some(())
+        },
+    },
+    Choice {
+        name: "--header",
+        expected: "a header and its value, such as x-beta=1",
+        set: |route, word| {
+            let (name, value) = word.split_once('=').filter(|(name, _)| !name.is_empty())?;
+            route.headers.push((name.into(), value.into()));
+            Some(())
+        },
+    },
+    Choice {
+        name: "--to",
+        expected: "a service, or its share of the requests, such as web=90",
+        set: |route, word| {
+            let (name, weight) = word.split_once('=').unwrap_or((word, "1"));
+            let weight = weight
+                .parse()
+                .ok()
+                .filter(|weight| (1..=100).contains(weight));
+            settings::name(name)?;
+            route.to.push((name.into(), weight?));
+            Some(())
+        },
+    },
+];
+
+pub struct Registry {
+    pub services: Vec<Service>,
+    pub routes: Vec<Route>,
+    /// This node's.
+    pub region: Option<Region>,
+    pub copies: Copies,
+    numbers: u32,
+    prng: Prng,
+}
+
+impl Registry {
+    pub fn new(seed: u64) -> Self {
+        Self {
+            services: Vec::new(),
+            routes: Vec::new(),
+            region: None,
+            copies: Copies::default(),
+            numbers: 0,
+            prng: Prng::new(seed),
+        }
+    }
+
+    /// Becomes what the fields say. What they say as before stays as it is, with its counts.
+    pub fn learn<'a>(&mut self, fields: impl Iterator<Item = (&'a str, &'a str)>) {
+        let mut instances: Vec<(String, Endpoint, Instance)> = Vec::new();
+        let mut diversions = Vec::new();
+        let mut settings: Vec<(String, Settings)> = Vec::new();
+        self.routes.clear();
+        for (field, value) in fields {
+            let (field, value): (Vec<_>, Vec<_>) = (
+                field.split(' ').collect(),
+                value.split_whitespace().collect(),
+            );
+            match field[..] {
+                ["service", name] => {
+                    // What a newer node may write counts as far as it is understood.
+                    let mut wanted = Settings::of_service();
+                    let _ = read(&value, &[SHARED_OPTIONS, SERVICE_OPTIONS], &mut wanted);
+                    settings.push((name.into(), wanted));
+                }
+                ["instance", name, address] if instances.len() < INSTANCES_MAX => {
+                    let mut instance = Instance::default();
+                    let _ = read(&value, &[INSTANCE_OPTIONS], &mut instance);
+                    if let Some(address) = endpoint(address) {
+                        instances.push((name.into(), address, instance));
+                    }
+                }
+                ["route", name] if self.routes.len() < ROUTES_MAX => {
+                    let mut route = Route {
+                        name: name.into(),
+                        ..Route::default()
+                    };
+                    let _ = read(&value, &[ROUTE_OPTIONS], &mut route);
+                    self.routes.push(route);
+                }
+                [kind @ ("canary" | "mirror"), name] => {
+                    diversions.push((kind, name, Diversion::parse(&value)))
+                }
+                _ => {}
+            }
+        }
+        self.routes.sort_by_key(Route::rank);
+        // The order of a hash means nothing, and turns of instances should.
+        instances.sort_by_key(|(_, address, _)| *address);
+        self.set_services(&settings, &instances);
+        for service in &mut self.services {
+            let find = |kind| {
+                let mut all = diversions.iter();
+                all.find(|it| (it.0, it.1) == (kind, service.name.as_str()))?
+                    .2
+                    .clone()
+            };
+            (service.canary, service.mirror) = (find("canary"), find("mirror"));
+        }
+    }
+
+    fn set_services(
+        &mut self,
+        settings: &[(String, Settings)],
+        instances: &[(String, Endpoint, Instance)],
+    ) {
+        let named = settings.iter().map(|(name, _)| name);
+        let mut names: Vec<_> = named
+            .chain(instances.iter().map(|(name, ..)| name))
+            .collect();
+        names.sort_unstable();
+        names.dedup();
+        names.truncate(SERVICES_MAX);
+        for service in &mut self.services {
+            service.is_leaving = !names.iter().any(|name| service.name.as_str() == **name);
+            if service.is_leaving {
+                service.group.sync(&[]);
+            }
+        }
+        self.forget_left();
+        for name in names {
+            let wanted = settings.iter().find(|(it, _)| it == name);
+            let wanted = wanted.map_or_else(Settings::of_service, |(_, it)| it.clone());
+            let own = instances.iter().filter(|(service, ..)| service == name);
+            let weights: Vec<_> = own
+                .clone()
+                .map(|(_, address, it)| (*address, it.weight))
+                .collect();
+            let here = self.region.clone();
+            let Some(service) = self.service(name, wanted) else {
+                continue;
+            };
+            service.group.sync(&weights);
+            for (_, address, Instance { region, .. }) in own {
+                if let Ok(backend) = service.group.at(*address) {
+                    backend.is_remote = here.is_some() && region.is_some() && here != *region;
+                    backend.region = region.clone();
+                }
+            }
+        }
+    }
+
+    /// Removed services stay until their last request has ended.
+    pub fn forget_left(&mut self) {
+        self.services
+            .retain(|it| !it.is_leaving || !it.group.is_empty());
+    }
+
+    /// The service of that name with these settings, new or known.
+    fn service(&mut self, name: &str, settings: Settings) -> Option<&mut Service> {
+        let place = self.place_of(name);
+        if let Err(place) = place {
+            self.numbers += 1;
+            let seed = self.prng.next_u64();
+            let service = Service::new(self.numbers, settings::name(name)?, settings.clone(), seed);
+            self.services.insert(place, service);
+        }
+        let service = self.services.get_mut(place.unwrap_or_else(|place| place))?;
+        service.set(settings);
+        Some(service)
+    }
+
+    /// They are sorted by their names.
+    fn place_of(&self, name: &str) -> Result<usize, usize> {
+        self.services
+            .binary_search_by(|service| service.name.as_str().cmp(name))
+    }
+
+    pub fn named(&self, name: &str) -> Option<&Service> {
+        self.services.get(self.place_of(name).ok()?)
+    }
+
+    pub fn get(&mut self, number: u32) -> Option<&mut Service> {
+        self.services.iter_mut().find(|it| it.number == number)
+    }
+
+    /// The place of the service that gets a request.
+    pub fn find(&mut self, facts: &Facts<'_>) -> Option<usize> {
+        let mut routes = self.routes.iter();
+        let name = match routes.find(|route| route.mismatch(facts).is_none()) {
+            Some(route) => route.draw(&mut self.prng)?,
+            None => facts.named(),
+        };
+        let place = self.place_of_host(name)?;
+        let canary = self.services.get(place)?.canary.as_ref();
+        let canary = canary.and_then(|it| it.draw(&mut self.prng));
+        Some(
+            canary
+                .and_then(|name| self.place_of(name).ok())
+                .unwrap_or(place),
+        )
+    }
+
+    pub fn place_of_host(&self, name: &str) -> Option<usize> {
+        let services = self.services.iter();
+        self.place_of(name).ok().or_else(|| {
+            // Case means nothing in names of hosts.
+            let mut names = services.map(|it| it.name.as_str());
+            names.position(|it| it.eq_ignore_ascii_case(name))
+        })
+    }
+
+    /// Takes a request for one of the services, or says why not.
+    pub fn ask(
+        &mut self,
+        now: Instant,
+        request: &Request<'_>,
+        client: IpAddr,
+    ) -> Result<Asked, Refusal> {
+        let header = |name: &str| request.header(name);
+        let facts = Facts::new(request.host, request.target, &header);
+        let place = self.find(&facts).ok_or(NO_SERVICE)?;
+        let service = self.services.get_mut(place).ok_or(NO_SERVICE)?;
+        if !service.admit(now) {
+            return Err(LIMITED);
+        }
+        let mut head = Vec::with_capacity(request.length + 64);
+        request.write(client, &mut head);
+        let hashed = &service.settings.hash_header;
+        let hashed = match hashed.strip_prefix("cookie:") {
+            Some(name) => request.cookie(name),
+            None => request.header(hashed),
+        };
+        let key = hashed.map_or_else(
+            || digest_of_address(client),
+            |value| digest(value.trim_ascii()),
+        );
+        let mut asked = Asked::new(now, service.number, request, head, key);
+        asked.copy = self
+            .mirror_of(place)
+            .filter(|_| !asked.upgrades)
+            .and_then(|mirror| self.copies.begin(self.services.get_mut(mirror)?, &asked));
+        Ok(asked)
+    }
+
+    /// The place of the service that gets a copy of this request.
+    fn mirror_of(&mut self, place: usize) -> Option<usize> {
+        let name = self
+            .services
+            .get(place)?
+            .mirror
+            .as_ref()?
+            .draw(&mut self.prng)?;
+        self.place_of(name).ok()
+    }
+}
+
+/// The address and port of a server.
+pub fn endpoint(word: &str) -> Option<Endpoint> {
+    let address = word.parse::<SocketAddr>().ok()?;
+    let is_somewhere = address.port() != 0 && !address.ip().is_unspecified();
+    is_somewhere.then(|| Endpoint {
+        address: address.ip(),
+        port: address.port(),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn host<'a>(host: &'a str, path: &'a str) -> Facts<'a> {
+        Facts::new(host, path, &|_| None)
+    }
+
+    #[test]
+    fn services_follow_what_the_store_says_and_keep_their_counts() {
+        let mut registry = Registry::new(1);
+        let fields = [
+            ("instance web 10.0.0.1:80", "--weight 2"),
+            ("instance web 10.0.0.2:80", ""),
+            ("service web", "--algorithm leastconn --future 1"),
+            ("route api", "--path /api --to web"),
+            ("nonsense", "x"),
+            ("instance web nowhere", ""),
+        ];
+        registry.learn(fields.into_iter());
+        assert_eq!(registry.find(&host("web.mesh", "/")), Some(0));
+        assert_eq!(registry.find(&host("Web.MESH", "/")), Some(0));
+        assert_eq!(registry.find(&host("other", "/api/v1")), Some(0));
+        assert_eq!(registry.find(&host("other", "/")), None);
+        let service = &mut registry.services[0];
+        assert_eq!(service.settings.rules.algorithm.name(), "leastconn");
+        assert!(service.admit(Instant::ZERO));
+        registry.learn(fields[1..3].iter().copied());
+        let service = registry.named("web").expect("it is known");
+        assert_eq!(service.counters.requests, 1);
+        let addresses = service.group.backends().iter().map(|it| it.address.port);
+        assert_eq!(addresses.collect::<Vec<_>>(), [80]);
+        registry.learn([].into_iter());
+        assert!(registry.services.is_empty() && registry.routes.is_empty());
+    }
+}

@@ -1,0 +1,105 @@
+//! A service: its instances, and how many requests it takes.
+
+use super::budget::Budget;
+use crate::group::Group;
+use crate::settings::{self, Name, Settings};
+use rayos_base::prng::Prng;
+use rayos_base::time::Instant;
+use rayos_base::token_bucket::TokenBucket;
+
+counters! {
+    /// What became of the requests for a service.
+    pub struct Counters: "mesh" {
+        /// Requests for a service.
+        requests,
+        /// Requests that were sent to another instance, because the first one failed.
+        retries,
+        /// Requests that got an error of the node, or a status of 5xx.
+        errors,
+        /// Requests beyond the limit of a service.
+        limited,
+        /// Copies of requests that a service has answered.
+        mirrored,
+        /// Copies of requests that were too long or too many, or got no answer.
+        mirrors_dropped,
+    }
+}
+
+/// A part of a service's requests, and the other service that gets it.
+#[derive(Clone)]
+pub struct Diversion {
+    pub to: Name,
+    pub percent: u8,
+}
+
+impl Diversion {
+    pub fn parse(words: &[&str]) -> Option<Self> {
+        Some(Self {
+            to: settings::name(words.first()?)?,
+            percent: settings::count(words.get(1)?)?,
+        })
+    }
+
+    /// The service, if this request is of that part.
+    pub fn draw(&self, prng: &mut Prng) -> Option<&str> {
+        (prng.below(100) < self.percent.into()).then_some(self.to.as_str())
+    }
+}
+
+pub struct Service {
+    /// No other one has the same, even after it was removed.
+    pub number: u32,
+    pub name: Name,
+    pub settings: Settings,
+    pub group: Group,
+    pub counters: Counters,
+    pub budget: Budget,
+    /// Answers requests instead of this service.
+    pub canary: Option<Diversion>,
+    /// Gets copies of requests.
+    pub mirror: Option<Diversion>,
+    /// It was removed, and works on its last requests.
+    pub is_leaving: bool,
+    limiter: Option<TokenBucket>,
+}
+
+impl Service {
+    pub fn new(number: u32, name: Name, settings: Settings, seed: u64) -> Self {
+        let group = Group::new(settings.rules.clone(), seed);
+        let mut service = Self {
+            number,
+            name,
+            settings: Settings::default(),
+            group,
+            counters: Counters::default(),
+            budget: Budget::default(),
+            canary: None,
+            mirror: None,
+            is_leaving: false,
+            limiter: None,
+        };
+        service.set(settings);
+        service
+    }
+
+    /// Changes nothing if they are the same, so that counts and states stay.
+    pub fn set(&mut self, settings: Settings) {
+        if self.settings == settings {
+            return;
+        }
+        self.group.rules = settings.rules.clone();
+        let rate = settings.requests_per_s;
+        self.limiter = (rate > 0).then(|| TokenBucket::new(rate, rate));
+        self.settings = settings;
+    }
+
+    /// Takes a request, unless there are too many.
+    pub fn admit(&mut self, now: Instant) -> bool {
+        self.counters.requests += 1;
+        self.budget.on_request();
+        let limiter = self.limiter.as_mut();
+        let is_taken = limiter.is_none_or(|limiter| limiter.take(now, 1).is_ok());
+        self.counters.limited += u64::from(!is_taken);
+        is_taken
+    }
+}

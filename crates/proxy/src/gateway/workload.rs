@@ -1,0 +1,57 @@
+//! A full mesh for measuring: each request takes the last of all routes.
+
+use super::registry::Registry;
+use super::routes::Facts;
+use super::{INSTANCES_MAX, ROUTES_MAX, SERVICES_MAX};
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+use rayos_base::time::Instant;
+
+pub fn registry() -> Registry {
+    let mut fields: Vec<(String, String)> = Vec::new();
+    for number in 0..INSTANCES_MAX {
+        let service = number % SERVICES_MAX;
+        let field = format!("instance service-{service} 10.0.0.1:{}", 1000 + number);
+        fields.push((field, String::new()));
+    }
+    for number in 1..ROUTES_MAX {
+        let options = format!("--path /api/service-{number} --to service-{number}");
+        fields.push((format!("route route-{number}"), options));
+    }
+    fields.push(("route last".into(), "--path /api --to service-0".into()));
+    let mut registry = Registry::new(1);
+    let fields = fields.iter();
+    registry.learn(fields.map(|(field, options)| (field.as_str(), options.as_str())));
+    registry
+}
+
+/// Finds the route, the service and the instance for a request of this client; says whether there are all.
+pub fn look_up(registry: &mut Registry, now: Instant, client: u64) -> bool {
+    let facts = Facts::new("shop.example", "/api/service-x/orders?page=2", &|_| None);
+    let place = registry.find(&facts);
+    let service = place.and_then(|place| registry.services.get_mut(place));
+    let Some(group) = service.map(|service| &mut service.group) else {
+        return false;
+    };
+    let chosen = group.choose(now, client, &[]);
+    let backend = chosen.and_then(|number| group.get(number));
+    backend.map(|backend| backend.on_end()).is_some()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_full_mesh_finds_an_instance_by_its_last_route() {
+        let mut registry = registry();
+        assert_eq!(registry.services.len(), SERVICES_MAX);
+        assert_eq!(registry.routes.len(), ROUTES_MAX);
+        assert_eq!(
+            registry.routes.last().map(|route| &*route.name),
+            Some("last")
+        );
+        assert!(look_up(&mut registry, Instant::ZERO, 1));
+    }
+}

@@ -1,0 +1,494 @@
+//! Back ends that stand for each other: who gets the next connection.
+
+use crate::affinity::Affinity;
+use crate::algorithm::{Algorithm, choose};
+use crate::backend::{Backend, Duty, Number, State};
+use crate::health::{Health, Thresholds};
+use crate::probe::{Check, Probe};
+use crate::protocol::Protocol;
+use crate::{BACKENDS_MAX, breaker};
+use alloc::vec::Vec;
+use rayos_base::fixed::Text;
+use rayos_base::prng::Prng;
+use rayos_base::report::Report;
+use rayos_base::time::{Duration, Instant};
+use rayos_socket::packet::Endpoint;
+use rayos_socket::stream::Protection;
+use rayos_socket::stream::Streams;
+
+/// How a group treats its back ends.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Rules {
+    pub algorithm: Algorithm,
+    pub check: Check,
+    pub protocol: Protocol,
+    pub interval: Duration,
+    pub thresholds: Thresholds,
+    /// How long one that was unhealthy gets less than its share.
+    pub slow_start: Duration,
+    /// How long a client that is silent stays with its back end; not at all if 0.
+    pub stick: Duration,
+    pub protection: Protection,
+}
+
+impl Default for Rules {
+    fn default() -> Self {
+        Self {
+            algorithm: Algorithm::RoundRobin,
+            check: Check::Connect,
+            protocol: Protocol::Http1,
+            interval: Duration::from_secs(2),
+            thresholds: Thresholds { rise: 2, fall: 3 },
+            slow_start: Duration::ZERO,
+            stick: Duration::ZERO,
+            protection: Protection::None,
+        }
+    }
+}
+
+pub struct Group {
+    pub rules: Rules,
+    backends: Vec<Backend>,
+    /// Checks of removed back ends, whose connections are still to be closed.
+    abandoned: Vec<Probe>,
+    affinity: Affinity,
+    prng: Prng,
+    numbers: u32,
+    high_water: usize,
+    pub refused: u64,
+}
+
+pub const FULL: &str = "too many servers: 32 are possible; remove one";
+pub const KNOWN: &str = "the server was already added; see lb show";
+pub const UNKNOWN: &str = "there is no such server; see lb show";
+const BUSY: &str = "it still has connections; drain it and wait, or disable it to close them";
+
+impl Group {
+    pub fn new(rules: Rules, seed: u64) -> Self {
+        Self {
+            rules,
+            backends: Vec::new(),
+            abandoned: Vec::new(),
+            affinity: Affinity::default(),
+            prng: Prng::new(seed),
+            numbers: 0,
+            high_water: 0,
+            refused: 0,
+        }
+    }
+
+    pub fn add(&mut self, address: Endpoint, weight: u8) -> Result<(), &'static str> {
+        if self.backends.iter().any(|it| it.address == address) {
+            return Err(KNOWN);
+        }
+        if self.backends.len() >= BACKENDS_MAX {
+            self.refused += 1;
+            return Err(FULL);
+        }
+        self.numbers += 1;
+        let mut backend = Backend::new(address, weight);
+        backend.number = Number(self.numbers);
+        self.backends.push(backend);
+        self.high_water = self.high_water.max(self.backends.len());
+        Ok(())
+    }
+
+    pub fn remove(&mut self, address: Endpoint) -> Result<(), &'static str> {
+        if self.at(address)?.open > 0 {
+            return Err(BUSY);
+        }
+        self.at(address)?.is_leaving = true;
+        self.forget_left();
+        Ok(())
+    }
+
+    fn forget_left(&mut self) {
+        let left = self
+            .backends
+            .extract_if(.., |it| it.is_leaving && it.open == 0);
+        self.abandoned.extend(left.filter_map(|it| it.probe));
+    }
+
+    /// Has it given back all its connections?
+    pub fn is_empty(&self) -> bool {
+        self.backends.is_empty() && self.abandoned.is_empty()
+    }
+
+    /// Has these back ends from now on, each with its weight. Others get nothing new, and go with their last
+    /// connection.
+    pub fn sync(&mut self, wanted: &[(Endpoint, u8)]) {
+        for backend in &mut self.backends {
+            let weight = wanted
+                .iter()
+                .find(|(address, _)| *address == backend.address);
+            backend.is_leaving = weight.is_none();
+            backend.duty = match weight {
+                Some((_, weight)) => {
+                    backend.weight = *weight;
+                    Duty::Active
+                }
+                None => Duty::Draining,
+            };
+        }
+        self.forget_left();
+        for (address, weight) in wanted {
+            // One that is known is as it should be; one too many is counted.
+            let _ = self.add(*address, *weight);
+        }
+    }
+
+    pub fn at(&mut self, address: Endpoint) -> Result<&mut Backend, &'static str> {
+        let mut backends = self.backends.iter_mut();
+        backends.find(|it| it.address == address).ok_or(UNKNOWN)
+    }
+
+    /// Takes it out of service, or brings it back.
+    pub fn assign(&mut self, address: Endpoint, duty: Duty) -> Result<&Backend, &'static str> {
+        let backend = self.at(address)?;
+        backend.duty = match duty {
+            Duty::Draining if backend.open == 0 => Duty::Offline,
+            duty => duty,
+        };
+        Ok(backend)
+    }
+
+    pub fn backends(&self) -> &[Backend] {
+        &self.backends
+    }
+
+    pub const fn high_water(&self) -> usize {
+        self.high_water
+    }
+
+    pub fn get(&mut self, number: Number) -> Option<&mut Backend> {
+        self.backends.iter_mut().find(|it| it.number == number)
+    }
+
+    pub fn healthy(&self, now: Instant) -> usize {
+        let backends = self.backends.iter();
+        backends
+            .filter(|it| it.state(now) == State::Healthy)
+            .count()
+    }
+
+    /// What each back end gets of the connections that those in `tried` did not take.
+    pub fn shares<'a>(
+        &self,
+        now: Instant,
+        tried: &'a [Number],
+    ) -> impl Fn(&Backend) -> u64 + use<'a> {
+        let (best, slow_start) = (self.best_rank(now, tried), self.rules.slow_start);
+        move |backend| match best {
+            _ if tried.contains(&backend.number) => 0,
+            Some(best) if backend.rank() == best => backend.share(now, slow_start),
+            // A try costs less than a certain error, so failures count only while others are left.
+            None if backend.is_last_hope() => u64::from(backend.weight),
+            _ => 0,
+        }
+    }
+
+    /// Who gets a connection of this client, which these did not take.
+    pub fn choose(&mut self, now: Instant, client: u64, tried: &[Number]) -> Option<Number> {
+        let (algorithm, stick) = (self.rules.algorithm, self.rules.stick);
+        let share = self.shares(now, tried);
+        let known = self.affinity.find(now, client, stick);
+        let mut known = self
+            .backends
+            .iter()
+            .filter(|it| Some(it.number) == known && share(it) > 0);
+        let number = match known.next() {
+            Some(backend) => backend.number,
+            None => {
+                let prng = &mut self.prng;
+                let place = choose(algorithm, &mut self.backends, &share, client, prng)?;
+                self.backends.get(place)?.number
+            }
+        };
+        if stick > Duration::ZERO {
+            self.affinity.note(now, client, number);
+        }
+        let backend = self.get(number)?;
+        backend.open += 1;
+        backend.breaker.on_try(now);
+        Some(number)
+    }
+
+    /// Is there one that can answer, besides these?
+    pub fn has_others(&self, now: Instant, tried: &[Number]) -> bool {
+        self.best_rank(now, tried).is_some()
+    }
+
+    fn best_rank(&self, now: Instant, tried: &[Number]) -> Option<(bool, bool)> {
+        let others = self
+            .backends
+            .iter()
+            .filter(|it| !tried.contains(&it.number));
+        let able = others.filter(|it| it.share(now, self.rules.slow_start) > 0);
+        able.map(Backend::rank).min()
+    }
+
+    /// It has taken a connection, or answered.
+    pub fn on_success(&mut self, now: Instant, number: Number) {
+        if let Some(backend) = self.get(number)
+            && backend.breaker.on_success()
+        {
+            backend.turn(now, None);
+        }
+    }
+
+    /// It has not.
+    pub fn on_failure(&mut self, now: Instant, number: Number, problem: &str) {
+        if let Some(backend) = self.get(number)
+            && backend.breaker.on_failure(now)
+        {
+            backend.turn(now, Some(problem));
+        }
+    }
+
+    /// Begins checks, and takes their results.
+    pub fn check(&mut self, now: Instant, streams: &mut dyn Streams) {
+        self.forget_left();
+        if self.rules.check == Check::None {
+            return self.end_checks(streams);
+        }
+        self.abandoned
+            .drain(..)
+            .for_each(|probe| probe.end(streams));
+        let rules = &self.rules;
+        for backend in &mut self.backends {
+            if backend.probe.is_none() && backend.check_at <= now && backend.duty != Duty::Offline {
+                backend.check_at = now + rules.interval;
+                backend.probe = Probe::begin(
+                    now,
+                    (backend.address, &rules.protection),
+                    rules.protocol,
+                    &rules.check,
+                    streams,
+                );
+            }
+            let Some(probe) = &mut backend.probe else {
+                continue;
+            };
+            let Some(result) = probe.step(now, &rules.check, streams) else {
+                continue;
+            };
+            backend.probe = None;
+            let problem = result.as_ref().err().map(|problem| problem.as_str());
+            if backend.health.on_check(problem.is_none(), rules.thresholds) {
+                backend.turn(now, problem);
+            } else if matches!(backend.state(now), State::Healthy | State::Degraded) {
+                backend.problem.set_cut(problem.unwrap_or_default());
+            }
+            if problem.is_none() && backend.breaker.state(now) == breaker::State::HalfOpen {
+                backend.breaker.on_success();
+                backend.turn(now, None);
+            }
+        }
+    }
+
+    /// Shows all of them.
+    pub fn report(&self, title: &'static str, now: Instant, report: &mut Report) {
+        let columns = columns![
+            server state weight open connections requests rate_per_s p50_ns p99_ns refused broken problem
+        ];
+        let mut table = report.table(title, columns);
+        for backend in &self.backends {
+            let address = Text::<64>::format(format_args!("{}", backend.address));
+            let counters = &backend.counters;
+            table.row(cells! {
+                address.as_str(),
+                backend.state(now).name(),
+                u64::from(backend.weight),
+                backend.open,
+                counters.connections,
+                counters.requests,
+                backend.rate.per_s(now),
+                counters.latency.per_mille(500),
+                counters.latency.per_mille(990),
+                counters.refused,
+                counters.broken,
+                backend.problem.as_str()
+            });
+        }
+    }
+
+    /// Closes the connections of checks and forgets their results.
+    pub fn end_checks(&mut self, streams: &mut dyn Streams) {
+        self.abandoned
+            .drain(..)
+            .for_each(|probe| probe.end(streams));
+        for backend in &mut self.backends {
+            if core::mem::replace(&mut backend.health, Health::new()).has_failed {
+                backend.problem.set_cut("");
+            }
+            if let Some(probe) = backend.probe.take() {
+                probe.end(streams);
+            }
+        }
+    }
+
+    pub fn next_deadline(&self) -> Option<Instant> {
+        let checked = self.backends.iter().filter(|it| it.duty != Duty::Offline);
+        let checked = checked.filter(|_| self.rules.check != Check::None);
+        let deadlines = checked.map(|it| match &it.probe {
+            Some(probe) => probe.deadline(),
+            None => it.check_at,
+        });
+        deadlines.min()
+    }
+
+    /// What has changed since the log was told.
+    pub fn take_news(&mut self, visit: &mut dyn FnMut(&Backend)) {
+        for backend in self.backends.iter_mut().filter(|it| it.is_news) {
+            backend.is_news = false;
+            visit(backend);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use core::net::{IpAddr, Ipv4Addr};
+    use rayos_socket::stream::memory::MemoryStreams;
+
+    fn end(port: u16) -> Endpoint {
+        let address = IpAddr::V4(Ipv4Addr::LOCALHOST);
+        Endpoint { address, port }
+    }
+
+    fn group(rules: Rules, ports: core::ops::RangeInclusive<u16>) -> Group {
+        let mut group = Group::new(rules, 1);
+        for port in ports {
+            assert_eq!(group.add(end(port), 1), Ok(()));
+        }
+        group
+    }
+
+    fn at(seconds: u64) -> Instant {
+        Instant::ZERO + Duration::from_secs(seconds)
+    }
+
+    #[test]
+    fn a_check_without_a_free_connection_changes_nothing() {
+        for is_reachable in [false, true] {
+            let rules = Rules {
+                check: Check::Connect,
+                ..Rules::default()
+            };
+            let (mut group, mut streams) = (group(rules, 1..=1), MemoryStreams::default());
+            streams.is_reachable = is_reachable;
+            for minute in 0..9 {
+                group.check(at(60 * minute), &mut streams);
+                assert_eq!(group.backends()[0].health.is_well, is_reachable);
+                streams.is_full = true;
+            }
+        }
+    }
+
+    #[test]
+    fn a_client_stays_with_its_back_end_until_that_one_is_dead() {
+        let rules = Rules {
+            stick: Duration::from_secs(60),
+            ..Rules::default()
+        };
+        let mut group = group(rules, 1..=3);
+        let first = group.choose(at(0), 7, &[]).expect("three are healthy");
+        for second in 1..50 {
+            assert!(group.choose(at(second), second + 100, &[]).is_some());
+            assert_eq!(group.choose(at(second), 7, &[]), Some(first));
+        }
+        (0..3).for_each(|_| group.on_failure(at(50), first, "connection refused"));
+        let second = group.choose(at(50), 7, &[]).expect("two are healthy");
+        assert_ne!(second, first);
+        // The first one may be tried again, but not with this client.
+        assert_eq!(group.choose(at(52), 7, &[]), Some(second));
+    }
+
+    #[test]
+    fn one_that_drains_gets_nothing_new_and_is_offline_behind_its_last_connection() {
+        let mut group = group(Rules::default(), 1..=2);
+        let open = [(); 4].map(|()| group.choose(at(0), 0, &[]).expect("both are healthy"));
+        let drained = group.assign(end(1), Duty::Draining).expect("it is there");
+        let number = drained.number;
+        assert_eq!(drained.state(at(0)), State::Draining);
+        assert_eq!(group.remove(end(1)), Err(BUSY));
+        for _ in 0..9 {
+            assert_ne!(group.choose(at(1), 0, &[]), Some(number));
+        }
+        for number in open {
+            group.get(number).expect("it is there").on_end();
+        }
+        assert_eq!(group.backends()[0].state(at(1)), State::Offline);
+        assert_eq!(group.remove(end(1)), Ok(()));
+        assert_eq!(group.remove(end(1)), Err(UNKNOWN));
+    }
+
+    #[test]
+    fn who_refuses_is_not_tried_again_for_the_same_connection() {
+        let mut group = group(Rules::default(), 1..=3);
+        let mut tried = Vec::new();
+        while let Some(number) = group.choose(at(0), 0, &tried) {
+            tried.push(number);
+        }
+        assert_eq!(tried.len(), 3);
+    }
+
+    #[test]
+    fn a_full_group_refuses_and_counts() {
+        let mut group = group(Rules::default(), 1..=BACKENDS_MAX as u16);
+        assert_eq!(group.add(end(1), 1), Err(KNOWN));
+        assert_eq!(group.add(end(99), 1), Err(FULL));
+        assert_eq!((group.refused, group.high_water()), (1, BACKENDS_MAX));
+    }
+
+    #[test]
+    fn checks_take_it_out_at_once_and_bring_it_back_after_two() {
+        let mut group = group(Rules::default(), 1..=1);
+        let mut streams = MemoryStreams::default();
+        let mut states = Vec::new();
+        for second in 0..8 {
+            streams.is_reachable = second > 1;
+            group.check(at(second), &mut streams);
+            states.push(group.healthy(at(second)));
+        }
+        assert_eq!(states, [0, 0, 0, 0, 1, 1, 1, 1]);
+        assert_eq!(streams.in_use(), 3, "the servers' ends of three checks");
+    }
+
+    #[test]
+    fn one_failed_check_moves_traffic_away_unless_nobody_else_is_left() {
+        let mut group = group(Rules::default(), 1..=2);
+        for has_passed in [true, false] {
+            group.backends[0]
+                .health
+                .on_check(has_passed, group.rules.thresholds);
+        }
+        assert_eq!(group.backends[0].state(at(0)), State::Degraded);
+        assert_eq!(
+            [(); 3].map(|()| group.choose(at(0), 0, &[])),
+            [Some(Number(2)); 3]
+        );
+        assert_eq!(group.choose(at(0), 0, &[Number(2)]), Some(Number(1)));
+    }
+
+    #[test]
+    fn removing_a_back_end_closes_its_check() {
+        let check = Check::Http {
+            path: "/".into(),
+            expected: "".into(),
+        };
+        let mut group = group(
+            Rules {
+                check,
+                ..Rules::default()
+            },
+            1..=1,
+        );
+        let mut streams = MemoryStreams::default();
+        group.check(at(0), &mut streams);
+        assert_eq!((streams.in_use(), group.remove(end(1))), (2, Ok(())));
+        group.check(at(0), &mut streams);
+        assert_eq!(streams.in_use(), 1, "the server's end");
+    }
+}

@@ -1,0 +1,60 @@
+//! How a back end learns who the client is (PROXY protocol, version 2).
+
+use core::net::IpAddr;
+use rayos_base::fixed::Vec;
+use rayos_socket::packet::Endpoint;
+
+const HEADER_BYTES_MAX: usize = 52;
+const SIGNATURE: &[u8] = b"\r\n\r\n\0\r\nQUIT\n";
+/// Version 2, a connection on behalf of somebody.
+const PROXY: u8 = 0x21;
+
+pub type Header = Vec<u8, HEADER_BYTES_MAX>;
+
+/// What goes in front of the client's own bytes.
+pub fn header(client: Endpoint, here: Endpoint) -> Header {
+    let mut header = Header::new();
+    let mut add = |bytes: &[u8]| {
+        let added = header.extend_from_slice(bytes);
+        invariant!(added.is_ok(), "a PROXY header is too long");
+    };
+    add(SIGNATURE);
+    match (client.address, here.address) {
+        (IpAddr::V4(from), IpAddr::V4(to)) => {
+            add(&[PROXY, 0x11, 0, 12]);
+            add(&from.octets());
+            add(&to.octets());
+        }
+        (from, to) => {
+            let octets = |address: IpAddr| match address {
+                IpAddr::V4(address) => address.to_ipv6_mapped().octets(),
+                IpAddr::V6(address) => address.octets(),
+            };
+            add(&[PROXY, 0x21, 0, 36]);
+            add(&octets(from));
+            add(&octets(to));
+        }
+    }
+    add(&client.port.to_be_bytes());
+    add(&here.port.to_be_bytes());
+    header
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_header_is_as_the_specification_draws_it() {
+        let end = |address: &str, port| Endpoint {
+            address: address.parse().expect("an address"),
+            port,
+        };
+        let short = header(end("192.0.2.1", 0x1234), end("10.0.0.9", 80));
+        let expected =
+            b"\r\n\r\n\0\r\nQUIT\n\x21\x11\0\x0c\xc0\0\x02\x01\x0a\0\0\x09\x12\x34\0\x50";
+        assert_eq!(short[..], expected[..]);
+        let long = header(end("fd00::1", 1), end("fd00::2", 2));
+        assert_eq!((long.len(), &long[12..16]), (52, &[0x21, 0x21, 0, 36][..]));
+    }
+}

@@ -1,0 +1,75 @@
+//! How often something has happened a second, over the last ten whole seconds.
+
+use rayos_base::time::Instant;
+
+const SECONDS: u64 = 10;
+/// And the one that has not ended.
+const PLACES: usize = SECONDS as usize + 1;
+
+#[derive(Clone, Debug)]
+pub struct Rate {
+    counts: [u32; PLACES],
+    /// The second of the newest count, and that of the first one.
+    newest: u64,
+    first: Option<u64>,
+}
+
+impl Default for Rate {
+    fn default() -> Self {
+        Self {
+            counts: [0; PLACES],
+            newest: 0,
+            first: None,
+        }
+    }
+}
+
+const fn second_of(now: Instant) -> u64 {
+    now.since(Instant::ZERO).as_millis() / 1000
+}
+
+impl Rate {
+    pub fn add(&mut self, now: Instant) {
+        let second = second_of(now);
+        if self.first.is_none() {
+            (self.first, self.newest) = (Some(second), second);
+        }
+        let skipped = (second - self.newest).min(PLACES as u64);
+        for passed in 0..skipped {
+            self.counts[((second - passed) % PLACES as u64) as usize] = 0;
+        }
+        self.newest = second;
+        self.counts[(second % PLACES as u64) as usize] += 1;
+    }
+
+    /// `None` until it was counted for a whole second.
+    pub fn per_s(&self, now: Instant) -> Option<u64> {
+        let second = second_of(now);
+        let span = (second - self.first?).min(SECONDS);
+        let seconds = second - span..second;
+        let known = seconds.filter(|at| *at <= self.newest && self.newest - at <= SECONDS);
+        let counts = known.map(|at| self.counts[(at % PLACES as u64) as usize]);
+        counts.map(u64::from).sum::<u64>().checked_div(span)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rayos_base::time::Duration;
+
+    #[test]
+    fn only_the_last_ten_whole_seconds_count() {
+        let at = |millis| Instant::ZERO + Duration::from_millis(millis);
+        let mut rate = Rate::default();
+        assert_eq!(rate.per_s(at(5_000)), None);
+        (5_000..8_000).for_each(|millis| rate.add(at(millis)));
+        assert_eq!(rate.per_s(at(5_999)), None);
+        assert_eq!(rate.per_s(at(7_500)), Some(1000));
+        assert_eq!(rate.per_s(at(15_100)), Some(300));
+        assert_eq!(rate.per_s(at(17_100)), Some(100));
+        assert_eq!(rate.per_s(at(18_000)), Some(0));
+        rate.add(at(60_000));
+        assert_eq!(rate.per_s(at(69_999)), Some(0));
+    }
+}

@@ -1,0 +1,152 @@
+//! Clients, each looked at only when its connections have news.
+//!
+//! Limits: TCP's connections. Idle clients cost nothing but their memory.
+
+use alloc::boxed::Box;
+use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use rayos_base::time::Instant;
+use rayos_socket::stream::{StreamId, Streams};
+
+/// What serves one client.
+pub trait Session {
+    /// The connection to a back end, while there is one.
+    fn server(&self) -> Option<StreamId>;
+}
+
+/// When a session is to be looked at again.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Next {
+    /// When something happens, and then at the latest.
+    Wait(Instant),
+    /// After the others.
+    Again,
+    /// It has given back all that it had.
+    Over,
+}
+
+pub struct Sessions<S> {
+    /// By the client's connection.
+    all: BTreeMap<StreamId, Place<S>>,
+    /// The client for whom a connection to a back end is there.
+    clients: BTreeMap<StreamId, StreamId>,
+    /// Who can go on, each once, in their turn.
+    ready: VecDeque<StreamId>,
+    timers: BTreeSet<(Instant, StreamId)>,
+}
+
+struct Place<S> {
+    session: Box<S>,
+    server: Option<StreamId>,
+    is_ready: bool,
+    timer: Option<Instant>,
+}
+
+impl<S> Default for Sessions<S> {
+    fn default() -> Self {
+        Self {
+            all: BTreeMap::new(),
+            clients: BTreeMap::new(),
+            ready: VecDeque::new(),
+            timers: BTreeSet::new(),
+        }
+    }
+}
+
+impl<S: Session> Sessions<S> {
+    pub fn enter(&mut self, client: StreamId, session: S) {
+        let place = Place {
+            session: Box::new(session),
+            server: None,
+            is_ready: false,
+            timer: None,
+        };
+        self.all.insert(client, place);
+        self.wake(client);
+    }
+
+    pub fn len(&self) -> usize {
+        self.all.len()
+    }
+
+    pub fn wake_all(&mut self) {
+        for (client, place) in &mut self.all {
+            if !core::mem::replace(&mut place.is_ready, true) {
+                self.ready.push_back(*client);
+            }
+        }
+    }
+
+    fn wake(&mut self, client: StreamId) {
+        if let Some(place) = self.all.get_mut(&client)
+            && !core::mem::replace(&mut place.is_ready, true)
+        {
+            self.ready.push_back(client);
+        }
+    }
+
+    /// Finds out who can go on, and lets each do so once.
+    pub fn step(
+        &mut self,
+        now: Instant,
+        streams: &mut dyn Streams,
+        serve: &mut dyn FnMut(&mut S, &mut dyn Streams) -> Next,
+    ) {
+        while let Some(stream) = streams.next_news() {
+            self.wake(self.clients.get(&stream).copied().unwrap_or(stream));
+        }
+        while let Some((_, client)) = self.timers.first().copied().filter(|(at, _)| *at <= now) {
+            self.timers.pop_first();
+            if let Some(place) = self.all.get_mut(&client) {
+                place.timer = None;
+            }
+            self.wake(client);
+        }
+        for _ in 0..self.ready.len() {
+            let Some(client) = self.ready.pop_front() else {
+                return;
+            };
+            let Some(place) = self.all.get_mut(&client) else {
+                continue;
+            };
+            place.is_ready = false;
+            let next = serve(&mut place.session, streams);
+            let server = place.session.server().filter(|_| next != Next::Over);
+            let before = core::mem::replace(&mut place.server, server);
+            if server != before {
+                before.map(|server| self.clients.remove(&server));
+                server.map(|server| self.clients.insert(server, client));
+            }
+            match next {
+                Next::Wait(until) => self.arm(client, until),
+                Next::Again => self.wake(client),
+                Next::Over => self.leave(client),
+            }
+        }
+    }
+
+    /// A timer that comes too early costs a look; moving it each time would cost more.
+    fn arm(&mut self, client: StreamId, until: Instant) {
+        if let Some(place) = self.all.get_mut(&client)
+            && place.timer.is_none_or(|timer| timer > until)
+        {
+            if let Some(timer) = place.timer.replace(until) {
+                self.timers.remove(&(timer, client));
+            }
+            self.timers.insert((until, client));
+        }
+    }
+
+    fn leave(&mut self, client: StreamId) {
+        let place = self.all.remove(&client);
+        if let Some(timer) = place.and_then(|place| place.timer) {
+            self.timers.remove(&(timer, client));
+        }
+    }
+
+    pub fn next_deadline(&self) -> Option<Instant> {
+        match self.ready.is_empty() {
+            true => self.timers.first().map(|(at, _)| *at),
+            false => Some(Instant::ZERO),
+        }
+    }
+}

@@ -1,0 +1,352 @@
+//! What somebody wants of a balancer or service: `--algorithm leastconn`.
+
+use crate::algorithm::Algorithm;
+use crate::backend::WEIGHT_MAX;
+use crate::group::Rules;
+use crate::probe::Check;
+use crate::protocol::Protocol;
+use alloc::boxed::Box;
+use rayos_base::failure::{Failure, shown};
+use rayos_base::fixed::Text;
+use rayos_base::options::Choice;
+use rayos_base::quantity::parse_span;
+use rayos_base::time::Duration;
+use rayos_socket::stream::{Alpn, Protection};
+
+pub const NAME_BYTES_MAX: usize = 32;
+
+pub type Name = Text<NAME_BYTES_MAX>;
+
+/// Letters, digits and dashes, so that it can be a part of a host's name.
+pub fn name(word: &str) -> Option<Name> {
+    let is_valid = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-';
+    let fits = !word.is_empty() && word.len() <= NAME_BYTES_MAX && word.bytes().all(is_valid);
+    fits.then(|| Text::cut_from(word))
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Settings {
+    pub rules: Rules,
+    /// Of a balancer: how long a connection may be silent. Of a service: how long an answer may take.
+    pub timeout: Duration,
+    /// A balancer takes datagrams instead of connections.
+    pub is_udp: bool,
+    /// Back ends learn the client's address by the PROXY protocol.
+    pub tells_client: bool,
+    /// Clients of a balancer speak TLS with it.
+    pub terminates_tls: bool,
+    /// What a balancer offers in its TLS handshakes, on both sides.
+    pub alpn: Alpn,
+    /// What a service takes; everything if 0.
+    pub requests_per_s: u64,
+    /// The header or `cookie:NAME` that `source` goes by, instead of the client's address.
+    pub hash_header: Box<str>,
+}
+
+impl Default for Settings {
+    fn default() -> Self {
+        Self {
+            rules: Rules::default(),
+            timeout: Duration::from_secs(3600),
+            is_udp: false,
+            tells_client: false,
+            terminates_tls: false,
+            alpn: Alpn::None,
+            requests_per_s: 0,
+            hash_header: Box::default(),
+        }
+    }
+}
+
+impl Settings {
+    /// Refuses options of a balancer that do not work together.
+    pub fn check_tls(&self) -> Result<(), &'static str> {
+        if self.is_udp && (self.terminates_tls || self.rules.protection != Protection::None) {
+            return Err("TLS cannot be used with UDP");
+        }
+        let originates = matches!(self.rules.protection, Protection::Tls(_));
+        if originates && self.tells_client {
+            return Err("--send-proxy cannot be used with --tls NAME");
+        }
+        if originates && self.alpn == Alpn::Http {
+            return Err(
+                "with --tls NAME, --alpn takes one protocol, or client and server could choose different ones",
+            );
+        }
+        if !originates && !self.terminates_tls && self.alpn != Alpn::None {
+            return Err("--alpn needs --listen tls or --tls NAME");
+        }
+        Ok(())
+    }
+
+    /// A UDP server need not listen on TCP, and nothing but silence ends a flow.
+    pub fn of_udp() -> Self {
+        Self {
+            rules: Rules {
+                check: Check::None,
+                ..Rules::default()
+            },
+            timeout: Duration::from_secs(30),
+            is_udp: true,
+            ..Self::default()
+        }
+    }
+
+    pub fn of_service() -> Self {
+        Self {
+            timeout: Duration::from_secs(15),
+            ..Self::default()
+        }
+    }
+}
+
+pub fn invalid_name(word: &str) -> Failure {
+    Failure::malformed(format_args!(
+        "invalid name \"{}\"; use at most 32 letters, digits and -",
+        shown(word)
+    ))
+}
+
+pub fn invalid_address(word: &str) -> Failure {
+    Failure::malformed(format_args!(
+        "invalid address \"{}\"; expected ADDRESS:PORT, such as 10.0.2.2:8080",
+        shown(word)
+    ))
+}
+
+const SPAN: &str = "a time such as 10s, at most 1h";
+pub const COUNT: &str = "a number from 1 to 100";
+
+pub const SHARED_OPTIONS: &[Choice<Settings>] = &[
+    Choice {
+        name: "--algorithm",
+        expected: "roundrobin, leastconn, source or random",
+        set: |settings, word| {
+            let mut known = Algorithm::ALL.into_iter();
+            settings.rules.algorithm = known.find(|it| it.name() == word)?;
+            Some(())
+        },
+    },
+    Choice {
+        name: "--check",
+        expected: "tcp, none, or a path such as /health",
+        set: |settings, word| {
+            settings.rules.check = match word {
+                "tcp" => Check::Connect,
+                "none" => Check::None,
+                _ => Check::Http {
+                    path: path(word)?,
+                    expected: Box::default(),
+                },
+            };
+            Some(())
+        },
+    },
+    Choice {
+        name: "--expect",
+        expected: "a text in the answer; --check /PATH comes before it",
+        set: |settings, word| {
+            let Check::Http { expected, .. } = &mut settings.rules.check else {
+                return None;
+            };
+            *expected = word.into();
+            Some(())
+        },
+    },
+    Choice {
+        name: "--interval",
+        expected: SPAN,
+        set: |settings, word| {
+            settings.rules.interval = span(word)?;
+            Some(())
+        },
+    },
+    Choice {
+        name: "--rise",
+        expected: COUNT,
+        set: |settings, word| {
+            settings.rules.thresholds.rise = count(word)?;
+            Some(())
+        },
+    },
+    Choice {
+        name: "--fall",
+        expected: COUNT,
+        set: |settings, word| {
+            settings.rules.thresholds.fall = count(word)?;
+            Some(())
+        },
+    },
+    Choice {
+        name: "--slow-start",
+        expected: SPAN,
+        set: |settings, word| {
+            settings.rules.slow_start = span(word)?;
+            Some(())
+        },
+    },
+    Choice {
+        name: "--stick",
+        expected: SPAN,
+        set: |settings, word| {
+            settings.rules.stick = span(word)?;
+            Some(())
+        },
+    },
+    Choice {
+        name: "--tls",
+        expected: "the name in the servers' certificate, or cluster",
+        set: |settings, word| {
+            settings.rules.protection = match word {
+                "cluster" => Protection::Cluster,
+                _ => Protection::Tls(word.into()),
+            };
+            rayos_tls::is_server_name(word).then_some(())
+        },
+    },
+    Choice {
+        name: "--timeout",
+        expected: SPAN,
+        set: |settings, word| {
+            settings.timeout = span(word)?;
+            Some(())
+        },
+    },
+];
+
+pub const BALANCER_OPTIONS: &[Choice<Settings>] = &[
+    Choice {
+        name: "--send-proxy",
+        expected: "v2",
+        set: |settings, word| {
+            settings.tells_client = word == "v2";
+            settings.tells_client.then_some(())
+        },
+    },
+    Choice {
+        name: "--listen",
+        expected: "tcp or tls",
+        set: |settings, word| {
+            settings.terminates_tls = word == "tls";
+            matches!(word, "tcp" | "tls").then_some(())
+        },
+    },
+    Choice {
+        name: "--alpn",
+        expected: "h2, http/1.1 or h2,http/1.1",
+        set: |settings, word| {
+            settings.alpn = match word {
+                "h2" => Alpn::Http2,
+                "http/1.1" => Alpn::Http1,
+                "h2,http/1.1" => Alpn::Http,
+                _ => return None,
+            };
+            Some(())
+        },
+    },
+];
+
+pub const SERVICE_OPTIONS: &[Choice<Settings>] = &[
+    Choice {
+        name: "--rate",
+        expected: "requests a second, from 1 to 1000000",
+        set: |settings, word| {
+            let rate = word.parse().ok();
+            settings.requests_per_s = rate.filter(|rate| (1..=1_000_000).contains(rate))?;
+            Some(())
+        },
+    },
+    Choice {
+        name: "--protocol",
+        expected: "http1 or http2",
+        set: |settings, word| {
+            settings.rules.protocol = match word {
+                "http1" => Protocol::Http1,
+                "http2" => Protocol::Http2,
+                _ => return None,
+            };
+            Some(())
+        },
+    },
+    Choice {
+        name: "--hash",
+        expected: "the name of a header, or cookie:NAME",
+        set: |settings, word| {
+            settings.hash_header = word.into();
+            settings.rules.algorithm = Algorithm::Source;
+            (!word.is_empty()).then_some(())
+        },
+    },
+];
+
+/// Of a back end: its weight.
+pub const BACKEND_OPTIONS: &[Choice<u8>] = &[Choice {
+    name: "--weight",
+    expected: COUNT,
+    set: |weight, word| {
+        *weight = count(word)?;
+        Some(())
+    },
+}];
+
+fn span(word: &str) -> Option<Duration> {
+    let within = Duration::from_millis(100)..=Duration::from_secs(3600);
+    parse_span(word).filter(|span| within.contains(span))
+}
+
+pub fn count(word: &str) -> Option<u8> {
+    let number = word.parse().ok();
+    number.filter(|number| (1..=WEIGHT_MAX).contains(number))
+}
+
+fn path(word: &str) -> Option<Box<str>> {
+    let is_path = word.starts_with('/') && word.bytes().all(|byte| byte.is_ascii_graphic());
+    (is_path && word.len() <= 256).then(|| word.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rayos_base::options::read;
+
+    fn settings(line: &str) -> Option<Settings> {
+        let words: std::vec::Vec<_> = line.split(' ').collect();
+        let mut settings = Settings::default();
+        read(&words, &[SHARED_OPTIONS, BALANCER_OPTIONS], &mut settings).ok()?;
+        Some(settings)
+    }
+
+    #[test]
+    fn options_are_those_that_people_know() {
+        let line = "--algorithm leastconn --check /health --expect ok --interval 500ms --rise 1 --fall 2 --slow-start 30s --stick 10m --timeout 1h --send-proxy v2";
+        let settings = settings(line).expect("they are valid");
+        assert_eq!(settings.rules.algorithm, Algorithm::LeastConnections);
+        let check = Check::Http {
+            path: "/health".into(),
+            expected: "ok".into(),
+        };
+        assert_eq!(settings.rules.check, check);
+        assert_eq!(settings.rules.interval, Duration::from_millis(500));
+        assert_eq!(settings.rules.stick, Duration::from_secs(600));
+        assert!(settings.tells_client);
+    }
+
+    #[test]
+    fn what_makes_no_sense_is_refused() {
+        for line in [
+            "--algorithm best",
+            "--check health",
+            "--expect ok",
+            "--interval 0s",
+            "--interval 2h",
+            "--rise 0",
+            "--stick",
+            "--send-proxy v1",
+            "--colour red",
+        ] {
+            assert_eq!(settings(line), None, "{line}");
+        }
+        assert!(name("web-1").is_some());
+        assert!(name("").is_none() && name("a.b").is_none() && name(&"a".repeat(33)).is_none());
+    }
+}

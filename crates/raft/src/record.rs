@@ -1,0 +1,91 @@
+//! Records of the log on the disk, and their bytes.
+
+use crate::ballot::Vote;
+use crate::entry::Entry;
+use crate::membership::Membership;
+use crate::{Index, Position};
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+use rayos_base::codec::{Reader, Unreadable, Writer};
+
+const VERSION: u8 = 1;
+
+/// Each replaces what earlier ones say of the same.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Record {
+    /// Who this disk is, and how it voted last.
+    Vote { identity: u64, vote: Vote },
+    /// Entries from `first` on; none that was behind them counts any more.
+    Entries { first: Index, entries: Vec<Entry> },
+    /// A part of a snapshot; the first one begins anew.
+    Chunk { number: u32, bytes: Arc<[u8]> },
+    /// The snapshot is complete.
+    Snapshot(SnapshotEnd),
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct SnapshotEnd {
+    pub at: Position,
+    pub chunks: u32,
+    /// It came from the leader, and the entries in front of this record are void.
+    pub replaces_log: bool,
+    pub members: Arc<Membership>,
+}
+
+impl Record {
+    pub fn emit(&self, bytes: &mut Vec<u8>) {
+        let mut out = Writer::new(bytes, VERSION);
+        match self {
+            Self::Vote { identity, vote } => {
+                out.u8(1).u64(*identity).u64(vote.term);
+                out.u8(vote.candidate.is_some().into());
+                if let Some(candidate) = vote.candidate {
+                    out.put(candidate);
+                }
+            }
+            Self::Entries { first, entries } => {
+                Entry::emit_all(entries, out.u8(2).u64(*first));
+            }
+            Self::Chunk { number, bytes } => {
+                out.u8(3).u32(*number).bytes(bytes);
+            }
+            Self::Snapshot(end) => {
+                out.u8(4).put(end.at).u32(end.chunks);
+                end.members.emit(out.u8(end.replaces_log.into()));
+            }
+        }
+    }
+
+    pub fn parse(bytes: &[u8]) -> Result<Self, Unreadable> {
+        let mut reader = Reader::new(bytes, VERSION)?;
+        let record = match reader.u8()? {
+            1 => Self::Vote {
+                identity: reader.u64()?,
+                vote: Vote {
+                    term: reader.number()?,
+                    candidate: match reader.flag()? {
+                        true => Some(reader.get()?),
+                        false => None,
+                    },
+                },
+            },
+            2 => Self::Entries {
+                first: reader.number()?,
+                entries: Entry::parse_all(&mut reader)?,
+            },
+            3 => Self::Chunk {
+                number: reader.u32()?,
+                bytes: reader.rest().into(),
+            },
+            4 => Self::Snapshot(SnapshotEnd {
+                at: reader.get()?,
+                chunks: reader.u32()?,
+                replaces_log: reader.flag()?,
+                members: Arc::new(Membership::parse(&mut reader)?),
+            }),
+            _ => return Err(Unreadable::Malformed),
+        };
+        reader.end()?;
+        Ok(record)
+    }
+}

@@ -1,0 +1,139 @@
+//! Snapshots of the state above: what all entries through one have led to.
+
+use crate::membership::Membership;
+use crate::{Position, RAFT_CHUNK_BYTES};
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+use rayos_base::fixed::Full;
+use rayos_base::time::Instant;
+
+/// Its bytes are the state's own; they are kept in the parts in which they travel.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Snapshot {
+    /// The last entry that it contains.
+    pub at: Position,
+    pub members: Arc<Membership>,
+    pub chunks: Vec<Arc<[u8]>>,
+}
+
+impl Snapshot {
+    pub fn bytes(&self) -> usize {
+        self.chunks.iter().map(|chunk| chunk.len()).sum()
+    }
+}
+
+/// Reads a snapshot from its beginning.
+pub struct SnapshotReader {
+    snapshot: Arc<Snapshot>,
+    chunk: usize,
+    /// What was read of the chunk.
+    offset: usize,
+}
+
+impl SnapshotReader {
+    pub const fn new(snapshot: Arc<Snapshot>) -> Self {
+        Self {
+            snapshot,
+            chunk: 0,
+            offset: 0,
+        }
+    }
+
+    pub const fn snapshot(&self) -> &Arc<Snapshot> {
+        &self.snapshot
+    }
+
+    /// The next bytes, as many as there are in one piece; none at the end.
+    pub fn next(&self) -> &[u8] {
+        let chunk = self.snapshot.chunks.get(self.chunk);
+        chunk
+            .and_then(|chunk| chunk.get(self.offset..))
+            .unwrap_or_default()
+    }
+
+    /// So many of the next bytes were read.
+    pub fn advance(&mut self, bytes: usize) {
+        let left = self.next().len();
+        self.offset += bytes;
+        if bytes >= left {
+            (self.chunk, self.offset) = (self.chunk + 1, 0);
+        }
+    }
+
+    /// Reads exactly so many bytes.
+    pub fn take(&mut self, bytes: usize) -> Option<Vec<u8>> {
+        let mut taken = Vec::new();
+        while taken.len() < bytes {
+            let next = self.next();
+            let next = &next[..next.len().min(bytes - taken.len())];
+            if next.is_empty() {
+                return None;
+            }
+            taken.extend_from_slice(next);
+            self.advance(next.len());
+        }
+        Some(taken)
+    }
+}
+
+/// A snapshot that is being written. The state may take several ticks for it, as long as what
+/// it writes is the state when the draft was made.
+pub struct SnapshotDraft {
+    snapshot: Snapshot,
+    filling: Vec<u8>,
+    bytes_max: usize,
+    pub(crate) began: Instant,
+}
+
+impl SnapshotDraft {
+    pub(crate) const fn new(
+        began: Instant,
+        at: Position,
+        members: Arc<Membership>,
+        bytes_max: usize,
+    ) -> Self {
+        let chunks = Vec::new();
+        Self {
+            snapshot: Snapshot {
+                at,
+                members,
+                chunks,
+            },
+            filling: Vec::new(),
+            bytes_max,
+            began,
+        }
+    }
+
+    pub const fn at(&self) -> Position {
+        self.snapshot.at
+    }
+
+    pub fn write(&mut self, mut bytes: &[u8]) -> Result<(), Full> {
+        if self.snapshot.bytes() + self.filling.len() + bytes.len() > self.bytes_max {
+            return Err(Full);
+        }
+        while !bytes.is_empty() {
+            let room = RAFT_CHUNK_BYTES - self.filling.len();
+            let (taken, rest) = bytes.split_at(room.min(bytes.len()));
+            self.filling.extend_from_slice(taken);
+            bytes = rest;
+            if self.filling.len() == RAFT_CHUNK_BYTES {
+                self.end_chunk();
+            }
+        }
+        Ok(())
+    }
+
+    fn end_chunk(&mut self) {
+        self.snapshot.chunks.push(self.filling.as_slice().into());
+        self.filling.clear();
+    }
+
+    pub(crate) fn finish(mut self) -> Snapshot {
+        if !self.filling.is_empty() {
+            self.end_chunk();
+        }
+        self.snapshot
+    }
+}

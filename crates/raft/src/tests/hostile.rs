@@ -1,0 +1,146 @@
+//! Whatever another node says, this one stays what it is.
+
+use super::member;
+use crate::*;
+use rayos_base::prng::Prng;
+use rayos_base::seeds::seeds;
+use rayos_base::time::{Duration, Instant};
+use rayos_wal::LogModel;
+use std::sync::Arc;
+use std::vec::Vec;
+
+fn follower() -> Raft {
+    let start = Start {
+        node: NodeId(1),
+        new_identity: member(1).identity,
+        seed: 1,
+        settings: Settings::default(),
+    };
+    let token = LogModel::default().durable();
+    let mut raft = Raft::new(Recovery::default(), start, Instant::ZERO, token).unwrap();
+    raft.found(&[1, 2, 3].map(member)).unwrap();
+    raft
+}
+
+fn number(prng: &mut Prng) -> u64 {
+    match prng.below(8) {
+        0 => prng.next_u64() >> 2,
+        _ => prng.below(6),
+    }
+}
+
+fn position(prng: &mut Prng) -> Position {
+    let (term, index) = (number(prng), number(prng));
+    Position { term, index }
+}
+
+fn body(prng: &mut Prng) -> Body {
+    let members = Membership::of_voters(&[2, 3].map(member)).unwrap();
+    let contents = [
+        Content::Start,
+        Content::Data(Arc::from([1, 2])),
+        Content::Members(Arc::new(members.clone())),
+    ];
+    match prng.below(11) {
+        0..4 => Body::Append(Append {
+            before: position(prng),
+            commit: number(prng),
+            stamp: number(prng),
+            entries: (0..prng.below(4))
+                .map(|_| Entry {
+                    term: number(prng),
+                    content: contents[prng.below(3) as usize].clone(),
+                })
+                .collect(),
+        }),
+        4 => Body::Appended(Appended {
+            verified: number(prng),
+            stored: Kept::reported(number(prng)),
+            stamp: number(prng),
+            obstacle: match prng.below(3) {
+                0 => None,
+                1 => Some(Obstacle::Full),
+                _ => Some(Obstacle::Gap {
+                    before: number(prng),
+                    hint: position(prng),
+                }),
+            },
+        }),
+        5 => Body::Chunk(Chunk {
+            at: position(prng),
+            number: number(prng) as u32,
+            count: number(prng) as u32,
+            members: Arc::new(members),
+            bytes: Arc::from([7; 5]),
+        }),
+        6 => Body::ChunkWanted {
+            index: number(prng),
+            next: number(prng) as u32,
+        },
+        7 => Body::Lead,
+        8 => Body::Removed(number(prng)),
+        9 => Body::Granted(Kept::reported(())),
+        _ => Body::Ask {
+            ballot: [BallotKind::Trial, BallotKind::Real, BallotKind::Handover]
+                [prng.below(3) as usize],
+            last: position(prng),
+        },
+    }
+}
+
+/// What was committed stays, and nothing breaks an invariant.
+#[test]
+fn messages_that_no_node_sends_change_nothing_that_is_committed_for_any_seed() {
+    for seed in seeds(0..2_000) {
+        let mut prng = Prng::new(seed);
+        let (mut raft, mut log) = (follower(), LogModel::default());
+        let (mut now, mut commit) = (Instant::ZERO, 0);
+        for _ in 0..50 {
+            let from = member(2 + prng.below(2) as u8);
+            let message = Message {
+                from: from.identity,
+                to: member(1).identity,
+                term: number(&mut prng),
+                body: body(&mut prng),
+            };
+            let mut bytes = Vec::new();
+            message.emit(&mut bytes);
+            if prng.one_in(4) {
+                let at = prng.below(bytes.len() as u64) as usize;
+                bytes[at] ^= 1 << prng.below(8);
+            }
+            let _ = raft.receive(now, from.node, &bytes);
+            now = now + Duration::from_millis(prng.below(100));
+            raft.step(now, log.durable());
+            raft.persist(&mut |record| Some(log.append(record)));
+            log.flush(log.last_lsn());
+            while raft.next_message().is_some() {}
+            while raft.next_committed().is_some() {}
+            assert!(raft.view().commit >= commit, "seed {seed}");
+            commit = raft.view().commit;
+        }
+    }
+}
+
+#[test]
+fn a_message_that_is_cut_off_is_malformed() {
+    let mut prng = Prng::new(1);
+    for _ in 0..500 {
+        let (from, to, term) = (1, 2, 3);
+        let body = body(&mut prng);
+        let is_open_ended = matches!(body, Body::Append(_));
+        let mut bytes = Vec::new();
+        Message {
+            from,
+            to,
+            term,
+            body,
+        }
+        .emit(&mut bytes);
+        for length in 0..bytes.len() {
+            let parsed = Message::parse(&bytes[..length]);
+            // Entries have no count, so the end of one may be the end of all.
+            assert!(parsed.is_err() || is_open_ended, "{length} of {bytes:?}");
+        }
+    }
+}

@@ -1,0 +1,23 @@
+//! Bytes of messages and records, members, and what a restarted node finds.
+
+mod bytes;
+mod hostile;
+mod members;
+mod pace;
+mod restart;
+
+use crate::{Member, NodeId};
+use std::vec::Vec;
+
+fn member(node: u8) -> Member {
+    let identity = 0x100 + u64::from(node);
+    let node = NodeId(node);
+    Member { node, identity }
+}
+
+/// Hexadecimal digits, with blanks where they help a reader.
+fn hex(digits: &str) -> Vec<u8> {
+    let digits: std::string::String = digits.split_whitespace().collect();
+    let byte = |at| u8::from_str_radix(&digits[at..at + 2], 16).unwrap();
+    (0..digits.len()).step_by(2).map(byte).collect()
+}

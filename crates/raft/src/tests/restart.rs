@@ -1,0 +1,73 @@
+//! A node finds the same state in its log, wherever the log begins.
+
+use super::member;
+use crate::{Committed, Content, Raft, Recovery, Settings, Start};
+use rayos_base::time::Instant;
+use rayos_wal::{LogModel, Lsn};
+use std::sync::Arc;
+
+fn start(log: &LogModel) -> Result<Raft, rayos_base::codec::Unreadable> {
+    let mut recovery = Recovery::default();
+    for (lsn, record) in log.records() {
+        recovery.learn(lsn, record)?;
+    }
+    let start = Start {
+        node: member(1).node,
+        new_identity: member(1).identity,
+        seed: 1,
+        settings: Settings::default(),
+    };
+    Raft::new(recovery, start, Instant::ZERO, log.durable())
+}
+
+fn run(raft: &mut Raft, log: &mut LogModel) {
+    for _ in 0..10 {
+        raft.step(Instant::from_nanos(1), log.durable());
+        raft.persist(&mut |record| Some(log.append(record)));
+        log.flush(log.last_lsn());
+    }
+}
+
+/// The data of all entries, which is the whole state here.
+fn apply(raft: &mut Raft, state: &mut std::vec::Vec<u8>) {
+    while let Some(committed) = raft.next_committed() {
+        match committed {
+            Committed::Entry(_, Content::Data(data)) => state.extend_from_slice(&data),
+            Committed::Entry(..) => {}
+            Committed::Snapshot(snapshot) => *state = snapshot.chunks.concat(),
+        }
+    }
+}
+
+#[test]
+fn a_log_may_begin_anywhere_before_what_is_needed() {
+    let mut log = LogModel::default();
+    let mut raft = start(&log).unwrap();
+    raft.found(&[member(1)]).unwrap();
+    run(&mut raft, &mut log);
+    let (mut state, mut needed) = (std::vec::Vec::new(), Lsn(1));
+    for letter in b'a'..=b'z' {
+        raft.propose(Arc::from([letter])).unwrap();
+        if letter % 5 == 0 {
+            let mut draft = raft.draft_snapshot(Instant::ZERO).unwrap();
+            draft.write(&state).unwrap();
+            raft.save_snapshot(draft);
+        }
+        run(&mut raft, &mut log);
+        apply(&mut raft, &mut state);
+        needed = raft.needed_from().unwrap_or(needed);
+    }
+    assert!(needed > Lsn(20));
+    for first in 1..=needed.0 {
+        let mut log = log.clone();
+        log.checkpoint(Lsn(first));
+        let mut raft = start(&log).unwrap();
+        assert_eq!(raft.me(), member(1));
+        run(&mut raft, &mut log);
+        let mut state = std::vec::Vec::new();
+        apply(&mut raft, &mut state);
+        assert_eq!(state, *b"abcdefghijklmnopqrstuvwxyz", "from record {first}");
+    }
+    log.checkpoint(Lsn(needed.0 + 4));
+    assert!(start(&log).is_err(), "a part of the snapshot is missing");
+}

@@ -1,0 +1,89 @@
+//! What must hold at every moment, seen from outside of the nodes.
+
+use crate::disk::Position;
+use rayos_raft::{Content, Member, Term};
+use std::collections::{BTreeMap, HashMap};
+use std::hash::{DefaultHasher, Hash, Hasher};
+
+#[derive(Default)]
+pub struct Checks {
+    leaders: BTreeMap<Term, Member>,
+    /// For each entry that any disk ever had: it and all before it, as one number.
+    chains: HashMap<Position, u64>,
+    /// What was applied at each index, from 1 on, and the term of the node that did so first.
+    committed: Vec<((Term, u64), Term)>,
+}
+
+/// Continues the number of the entries before by one more.
+pub fn link(before: u64, term: Term, content: &Content) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    (before, term).hash(&mut hasher);
+    match content {
+        Content::Start => {}
+        // Behind that are only zeros.
+        Content::Data(data) => (data.len(), &data[..data.len().min(64)]).hash(&mut hasher),
+        Content::Members(members) => format!("{members:?}").hash(&mut hasher),
+    }
+    hasher.finish()
+}
+
+impl Checks {
+    /// At most one leader a term.
+    pub fn on_leader(&mut self, term: Term, member: Member) -> Result<bool, String> {
+        match self.leaders.insert(term, member) {
+            None => Ok(true),
+            Some(before) if before == member => Ok(false),
+            Some(before) => Err(format!(
+                "term {term} has two leaders: {before:?}, {member:?}"
+            )),
+        }
+    }
+
+    /// Log matching: entries with the same term and index have the same entries before them.
+    pub fn on_entry(&mut self, position: Position, chain: u64) -> Result<(), String> {
+        match *self.chains.entry(position).or_insert(chain) == chain {
+            true => Ok(()),
+            false => Err(format!("two logs differ before entry {position:?}")),
+        }
+    }
+
+    pub fn chain(&self, position: Position) -> Option<u64> {
+        self.chains.get(&position).copied()
+    }
+
+    /// State machine safety: all nodes apply the same at each index.
+    pub fn on_applied(&mut self, own: Term, at: Position, chain: u64) -> Result<(), String> {
+        let (term, index) = at;
+        if index == self.committed.len() as u64 + 1 {
+            self.committed.push(((term, chain), own));
+        }
+        match self.committed.get(index as usize - 1) {
+            Some((before, _)) if *before == (term, chain) => Ok(()),
+            _ => Err(format!("two nodes applied different entries at {index}")),
+        }
+    }
+
+    /// A snapshot is the state that its entries lead to.
+    pub fn on_snapshot(&self, index: u64, chain: u64) -> Result<(), String> {
+        match self.committed.get(index as usize - 1) {
+            Some(((_, expected), _)) if *expected == chain => Ok(()),
+            _ => Err(format!("the snapshot at {index} has another state")),
+        }
+    }
+
+    /// Leader completeness: a leader has all entries that were committed in earlier terms. Those
+    /// before `first` are in its snapshot; `log` gives the chains on its disk.
+    pub fn judge_leader(
+        &self,
+        term: Term,
+        first: u64,
+        log: &BTreeMap<u64, (Term, u64)>,
+    ) -> Result<(), String> {
+        let committed = (1..).zip(&self.committed).skip(first as usize - 1);
+        let mut earlier = committed.filter(|(_, (_, known))| *known < term);
+        match earlier.find(|(index, (entry, _))| log.get(index) != Some(entry)) {
+            None => Ok(()),
+            Some((index, _)) => Err(format!("a leader lacks the committed entry {index}")),
+        }
+    }
+}

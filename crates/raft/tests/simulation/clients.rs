@@ -1,0 +1,115 @@
+//! Clients that write and read registers, and remember what they were told.
+
+use rayos_base::prng::Prng;
+use rayos_testkit::history::{Action, Answer, OPERATIONS_MAX, Operation, is_linearizable};
+
+/// A request: its place in the history.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct Request(pub u32);
+
+/// How a request ends.
+#[derive(Clone, Copy, Debug)]
+pub enum Ending {
+    Answered(Answer),
+    /// It has certainly not happened, and never will.
+    Refused,
+}
+
+#[derive(Default)]
+pub struct Clients {
+    /// By register and operation; all that is older was judged.
+    requests: Vec<(usize, Option<Operation>)>,
+    registers: Vec<Vec<u32>>,
+    /// Registers that are in use.
+    live: Vec<usize>,
+    pub written: u64,
+    pub read: u64,
+}
+
+/// How many registers are in use at the same time.
+const LIVE_REGISTERS: usize = 3;
+
+impl Clients {
+    pub fn call(&mut self, at: u64, prng: &mut Prng) -> Request {
+        let request = Request(self.requests.len() as u32);
+        if self.live.len() < LIVE_REGISTERS {
+            self.live.push(self.registers.len());
+            self.registers.push(Vec::new());
+        }
+        let place = prng.below(self.live.len() as u64) as usize;
+        let register = self.live[place];
+        let value = u64::from(request.0) + 1;
+        let action = match prng.below(8) {
+            0..4 => Action::Read,
+            4..7 => Action::Write(value),
+            _ => Action::Swap {
+                old: self.recent_value(register),
+                new: value,
+            },
+        };
+        let operation = Operation {
+            action,
+            called: at,
+            returned: None,
+        };
+        self.requests.push((register, Some(operation)));
+        self.registers[register].push(request.0);
+        if self.registers[register].len() == OPERATIONS_MAX {
+            self.live.swap_remove(place);
+        }
+        request
+    }
+
+    /// One that the register may have had a moment ago.
+    fn recent_value(&self, register: usize) -> u64 {
+        let requests = self.registers[register].iter().rev();
+        let mut written = requests.filter_map(|request| match self.requests[*request as usize].1 {
+            Some(Operation {
+                action: Action::Write(value),
+                returned: Some(_),
+                ..
+            }) => Some(value),
+            _ => None,
+        });
+        written.next().unwrap_or(0)
+    }
+
+    pub fn action(&self, request: Request) -> Option<(usize, Action)> {
+        let (register, operation) = &self.requests[request.0 as usize];
+        Some((*register, operation.as_ref()?.action))
+    }
+
+    pub fn on_end(&mut self, at: u64, request: Request, ending: Ending) {
+        let (_, operation) = &mut self.requests[request.0 as usize];
+        match ending {
+            Ending::Refused => *operation = None,
+            Ending::Answered(answer) => {
+                if let Some(operation) = operation {
+                    operation.returned = Some((at, answer));
+                }
+                match answer {
+                    Answer::Value(_) => self.read += 1,
+                    _ => self.written += 1,
+                }
+            }
+        }
+    }
+
+    /// All registers behave as one copy would.
+    pub fn judge(&self) -> Result<(), String> {
+        for (register, requests) in self.registers.iter().enumerate() {
+            let operations = requests
+                .iter()
+                .filter_map(|at| self.requests[*at as usize].1);
+            // A read without an answer says nothing.
+            let says = |it: &Operation| it.returned.is_some() || it.action != Action::Read;
+            let operations: Vec<_> = operations.filter(says).collect();
+            if !is_linearizable(&operations) {
+                return Err(format!(
+                    "register {register} is not linearizable: {operations:#?}"
+                ));
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,299 @@
+//! What a scenario can say: commands with an answer (`>`), actions (`!`) and time (`@`).
+
+use crate::lab::{Done, Lab};
+use crate::words::describe_members;
+use rayos_base::time::Duration;
+use rayos_raft::{Change, FlowView, NodeId, RoleView};
+use rayos_testkit::framed::Answer;
+use rayos_testkit::scenario::Target;
+use rayos_wal::LogModel;
+use std::fmt::Write;
+
+impl Target for Lab {
+    fn run(&mut self, line: &str) -> Result<Answer, String> {
+        self.said.clear();
+        let words: Vec<&str> = line.split_whitespace().collect();
+        let done = self.obey(&words);
+        if let Err(why) = &done {
+            let _ = writeln!(self.said, "error: {why}");
+        }
+        Ok(Answer {
+            text: std::mem::take(&mut self.said),
+            has_succeeded: done.is_ok(),
+        })
+    }
+
+    /// All clocks go on, and every message arrives at once.
+    fn advance(&mut self, span: Duration) -> Done {
+        for _ in 0..span.as_millis() {
+            for at in 0..self.nodes.len() {
+                self.nodes[at].now = self.nodes[at].now + Duration::from_millis(1);
+                self.step(at)?;
+            }
+            self.deliver(None, false)?;
+        }
+        Ok(())
+    }
+
+    fn act(&mut self, action: &str) -> Done {
+        let words: Vec<&str> = action.split_whitespace().collect();
+        let node = |at: usize| -> Result<u8, String> {
+            let word = words.get(at).ok_or("which node?")?;
+            word.parse().map_err(|_| format!("{word} is no node"))
+        };
+        match words[0] {
+            "cut" => self
+                .cut
+                .extend([(node(1)?, node(2)?), (node(2)?, node(1)?)]),
+            "isolate" => {
+                let (alone, all) = (node(1)?, 1..=self.nodes.len() as u8);
+                self.cut
+                    .extend(all.flat_map(|other| [(alone, other), (other, alone)]));
+            }
+            // Nothing reaches it, but all hear it.
+            "deafen" => {
+                let (deaf, all) = (node(1)?, 1..=self.nodes.len() as u8);
+                self.cut.extend(all.map(|other| (other, deaf)));
+            }
+            "heal" => self.cut.clear(),
+            "lose" => self.sent.clear(),
+            "reverse" => self.sent.reverse(),
+            // What is on its way now comes a second time later.
+            "record" => self.recorded = self.sent.clone(),
+            "replay" => self.sent.append(&mut self.recorded),
+            "slow" => self.node(node(1)?)?.is_slow = true,
+            "crash" => self.crash(node(1)?)?,
+            "start" => self.start(node(1)?)?,
+            "replace-disk" => {
+                self.crash(node(1)?)?;
+                let node = self.node(node(1)?)?;
+                node.member.identity += 100;
+                node.log = LogModel::default();
+                node.entries.clear();
+            }
+            other => return Err(format!("unknown action {other}")),
+        }
+        Ok(())
+    }
+}
+
+impl Lab {
+    fn obey(&mut self, words: &[&str]) -> Done {
+        let number = |at: usize| words.get(at).and_then(|word| word.parse::<u64>().ok());
+        let first = number(1).unwrap_or(0) as u8;
+        match words[0] {
+            "nodes" => self.found(first, &words[2..]),
+            "silence" => self.silence(words),
+            "timeout" => self.timeout(first),
+            "elect" => self.elect(first),
+            "run" => self.deliver(None, true),
+            "settle" => self.deliver(None, false),
+            "deliver" => self.deliver(Some((first, number(2).unwrap_or(0) as u8)), true),
+            "flush" => {
+                self.node(first)?.is_slow = false;
+                self.step(usize::from(first) - 1)
+            }
+            "write" => self.write(first, words.get(2).copied().unwrap_or_default()),
+            "fill" => self.fill(first, number(2).unwrap_or(0), number(3).unwrap_or(0)),
+            "load" => self.load(
+                first,
+                number(2).unwrap_or(0),
+                number(3).unwrap_or(0) as usize,
+            ),
+            "read" => self.read(first, words.get(2).copied().unwrap_or("it")),
+            "change" => self.change(first, &words[2..]),
+            "transfer" => {
+                let to = number(2).map(|to| NodeId(to as u8));
+                let now = self.node(first)?.now;
+                let handed = self.raft(first)?.hand_over(now, to);
+                handed.map_err(|why| why.to_string())?;
+                self.step(usize::from(first) - 1)
+            }
+            "snapshot" => self.snapshot(first, number(2).unwrap_or(0) as usize),
+            "inject" => self.inject(first, words),
+            "status" => self.say_status(),
+            "log" => self.say_logs(),
+            "peers" => self.say_peers(first),
+            other => Err(format!("unknown command {other}")),
+        }
+    }
+
+    /// So long that they do not insist on their leader any more.
+    fn silence(&mut self, words: &[&str]) -> Done {
+        let timeout = self.settings.election_timeout;
+        for word in &words[1..] {
+            let node = self.node(word.parse().map_err(|_| "which node?")?)?;
+            node.now = node.now + timeout;
+        }
+        Ok(())
+    }
+
+    fn timeout(&mut self, number: u8) -> Done {
+        let deadline = self.raft(number)?.next_deadline();
+        let node = self.node(number)?;
+        node.now = node.now.max(deadline);
+        self.step(usize::from(number) - 1)
+    }
+
+    /// The shortest way to a leader.
+    fn elect(&mut self, number: u8) -> Done {
+        let all: Vec<_> = (1..=self.nodes.len()).map(|at| at.to_string()).collect();
+        let others = all.iter().filter(|word| **word != number.to_string());
+        let words: Vec<_> = ["silence"]
+            .into_iter()
+            .chain(others.map(String::as_str))
+            .collect();
+        self.silence(&words)?;
+        self.timeout(number)?;
+        self.deliver(None, false)?;
+        self.timeout(number)?;
+        self.deliver(None, false)?;
+        self.said.clear();
+        match self.raft(number)?.view().role {
+            RoleView::Leader => Ok(()),
+            role => Err(format!("node {number} is {role:?}")),
+        }
+    }
+
+    fn write(&mut self, number: u8, text: &str) -> Done {
+        let position = self.raft(number)?.propose(text.as_bytes().into());
+        let position = position.map_err(|why| why.to_string())?;
+        let _ = writeln!(self.said, "{position}");
+        self.step(usize::from(number) - 1)
+    }
+
+    /// Long entries, each in a message of its own.
+    fn fill(&mut self, number: u8, count: u64, bytes: u64) -> Done {
+        for done in 0..count {
+            let data = vec![0; bytes as usize].into();
+            if let Err(why) = self.raft(number)?.propose(data) {
+                return Err(format!("{done} accepted, then: {why}"));
+            }
+            self.step(usize::from(number) - 1)?;
+        }
+        Ok(())
+    }
+
+    /// Long entries that are committed, with snapshots of that length when they are due.
+    fn load(&mut self, number: u8, count: u64, snapshot: usize) -> Done {
+        for _ in 0..count {
+            self.fill(number, 1, 20_000)?;
+            self.deliver(None, false)?;
+            for node in 1..=self.nodes.len() as u8 {
+                if self.raft(node).is_ok_and(|raft| raft.wants_snapshot()) {
+                    self.snapshot(node, snapshot)?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn read(&mut self, number: u8, name: &str) -> Done {
+        let node = self.node(number)?;
+        let now = node.now;
+        let ticket = self
+            .raft(number)?
+            .read(now)
+            .map_err(|why| why.to_string())?;
+        self.node(number)?.reads.push((ticket, name.to_string()));
+        self.step(usize::from(number) - 1)
+    }
+
+    /// `change 1 +4 ^4 v3 -2`: add, promote, demote, remove.
+    fn change(&mut self, number: u8, words: &[&str]) -> Done {
+        let mut changes = Vec::new();
+        for word in words {
+            let (sign, node) = word.split_at(1);
+            let node = node.parse().map_err(|_| "which node?")?;
+            let member = self.node(node)?.member;
+            changes.push(match sign {
+                "+" => Change::Add(member),
+                "^" => Change::Promote(member.node),
+                "v" => Change::Demote(member.node),
+                _ => Change::Remove(member.node),
+            });
+        }
+        let changed = self.raft(number)?.change(&changes);
+        changed.map_err(|why| why.to_string())?;
+        self.step(usize::from(number) - 1)
+    }
+
+    fn snapshot(&mut self, number: u8, padding: usize) -> Done {
+        let node = self.node(number)?;
+        let (now, state) = (node.now, node.state.clone());
+        let raft = self.raft(number)?;
+        let mut draft = raft.draft_snapshot(now).ok_or("nothing was applied")?;
+        let written = draft.write(state.as_bytes());
+        let written = written.and_then(|()| draft.write(&vec![0; padding]));
+        written.map_err(|_| "too long")?;
+        let _ = writeln!(self.said, "{number} has a snapshot at {}", draft.at());
+        self.raft(number)?.save_snapshot(draft);
+        self.step(usize::from(number) - 1)?;
+        let node = self.node(number)?;
+        if let Some(needed) = node.raft.as_ref().and_then(|raft| raft.needed_from()) {
+            node.log.checkpoint(needed);
+        }
+        Ok(())
+    }
+
+    /// Bytes that no node of this version sends, in hexadecimal digits.
+    fn inject(&mut self, number: u8, words: &[&str]) -> Done {
+        let byte = |word: &&str| u8::from_str_radix(word, 16).map_err(|why| why.to_string());
+        let bytes: Result<Vec<_>, _> = words[2..].iter().map(byte).collect();
+        let node = self.node(number)?;
+        let raft = node.raft.as_mut().ok_or("it is off")?;
+        let from = NodeId(99);
+        raft.receive(node.now, from, &bytes?)
+            .map_err(|why| why.to_string())
+    }
+
+    fn say_status(&mut self) -> Done {
+        for node in &self.nodes {
+            let number = node.member.node;
+            let _ = match &node.raft {
+                None => writeln!(self.said, "{number}  off"),
+                Some(raft) => {
+                    let view = raft.view();
+                    let role = format!("{:?}", view.role).to_lowercase();
+                    let (term, members) = (view.term, describe_members(raft.members()));
+                    writeln!(
+                        self.said,
+                        "{number}  {role:9}  term {term}  last {}  committed {}  {members}  \"{}\"",
+                        view.last, view.commit, node.state
+                    )
+                }
+            };
+        }
+        Ok(())
+    }
+
+    fn say_logs(&mut self) -> Done {
+        for node in &self.nodes {
+            let entries: Vec<_> = node.entries.values().map(String::as_str).collect();
+            let _ = writeln!(self.said, "{}  {}", node.member.node, entries.join(", "));
+        }
+        Ok(())
+    }
+
+    fn say_peers(&mut self, number: u8) -> Done {
+        let peers: Vec<_> = self.raft(number)?.peers().collect();
+        for peer in peers {
+            let flow = match peer.flow {
+                FlowView::Probe => "probe".to_string(),
+                FlowView::Stream => "stream".to_string(),
+                FlowView::Snapshot(done, all) => format!("snapshot {done} of {all}"),
+            };
+            let stranger = peer.stranger.map(|it| format!(", now has disk {it}"));
+            let _ = writeln!(
+                self.said,
+                "{}  {flow}: matched {}, next {}, {} messages in flight{}",
+                peer.member.node,
+                peer.matched,
+                peer.next,
+                peer.messages_in_flight,
+                stranger.unwrap_or_default()
+            );
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,114 @@
+//! A node's log on a disk, and what an observer reads in it.
+
+use crate::checks::{Checks, link};
+use rayos_base::prng::Prng;
+use rayos_raft::{Index, Record, Term};
+use rayos_wal::{Durable, LogModel, Lsn};
+use std::collections::BTreeMap;
+
+/// Term and index.
+pub type Position = (Term, Index);
+
+#[derive(Default)]
+pub struct Disk {
+    pub log: LogModel,
+    /// What is being written to the medium.
+    pub flushing: Option<Lsn>,
+    /// Term and chain of each entry on it.
+    pub entries: BTreeMap<Index, (Term, u64)>,
+}
+
+impl Disk {
+    pub fn append(&mut self, record: &[u8], checks: &mut Checks) -> Result<Lsn, String> {
+        self.observe(record, checks)?;
+        Ok(self.log.append(record))
+    }
+
+    fn observe(&mut self, record: &[u8], checks: &mut Checks) -> Result<(), String> {
+        match Record::parse(record).map_err(|why| why.to_string())? {
+            Record::Entries { first, entries } => {
+                self.entries.split_off(&first);
+                for (index, entry) in (first..).zip(entries) {
+                    let position = (entry.term, index);
+                    let before = match index {
+                        1 => Some(0),
+                        _ => self.entries.get(&(index - 1)).map(|(_, chain)| *chain),
+                    };
+                    let linked = before.map(|before| link(before, entry.term, &entry.content));
+                    // Behind a snapshot, and where an old log begins, others know it.
+                    let chain = linked.or_else(|| checks.chain(position));
+                    let chain = chain.ok_or(format!("entry {position:?} comes from nowhere"))?;
+                    checks.on_entry(position, chain)?;
+                    self.entries.insert(index, (entry.term, chain));
+                }
+            }
+            Record::Snapshot(end) => {
+                if end.replaces_log {
+                    self.entries.clear();
+                }
+                let position = (end.at.term, end.at.index);
+                let chain = checks.chain(position).ok_or("a snapshot of nothing")?;
+                self.entries.insert(end.at.index, (end.at.term, chain));
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    pub fn token(&self) -> Durable {
+        self.log.durable()
+    }
+
+    /// Starts to write all that was appended.
+    pub fn start_flush(&mut self) -> Option<Lsn> {
+        let last = self.log.last_lsn();
+        if self.flushing.is_some() || self.log.durable().covers(last) {
+            return None;
+        }
+        self.flushing = Some(last);
+        Some(last)
+    }
+
+    pub fn end_flush(&mut self) {
+        if let Some(through) = self.flushing.take() {
+            self.log.flush(through);
+        }
+    }
+
+    /// The power goes: what was not flushed is cut off anywhere.
+    pub fn crash(&mut self, prng: &mut Prng, checks: &mut Checks) -> Result<(), String> {
+        let (kept, last) = (self.log.durable().through().0, self.log.last_lsn().0);
+        self.flushing = None;
+        self.log.crash(Lsn(kept + prng.below(last - kept + 1)));
+        self.read_again(checks)
+    }
+
+    /// What a disk that does not flush may lose besides, although it was called durable.
+    pub fn forget_tail(&mut self, prng: &mut Prng) {
+        let lost = prng.below(20) as usize;
+        let (first, records) = match self.log.records().next() {
+            None => return,
+            Some((first, _)) => (first, self.log.records().map(|(_, it)| it.to_vec())),
+        };
+        let records: Vec<_> = records.collect();
+        self.log = LogModel::default();
+        for _ in 1..first.0 {
+            self.log.append(&[]);
+        }
+        self.log.checkpoint(first);
+        for record in &records[..records.len().saturating_sub(lost).max(1)] {
+            self.log.append(record);
+        }
+        self.log.flush(self.log.last_lsn());
+    }
+
+    pub fn read_again(&mut self, checks: &mut Checks) -> Result<(), String> {
+        self.entries.clear();
+        let log = std::mem::take(&mut self.log);
+        let read = log
+            .records()
+            .try_for_each(|(_, record)| self.observe(record, checks));
+        self.log = log;
+        read
+    }
+}

@@ -1,0 +1,273 @@
+//! What goes wrong in a run: each run has some kinds of faults and not others.
+
+use crate::bugs::Bug;
+use crate::node::Clock;
+use crate::world::{MICROSECOND, MILLISECOND, SECOND, World};
+use rayos_base::prng::Prng;
+use rayos_raft::{Change, Membership, NodeId, Part, Raft, RoleView};
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Fault {
+    CrashAny,
+    CrashLeader,
+    /// As soon as one is elected.
+    CrashNextLeader,
+    CrashAll,
+    CutInTwo,
+    CutOneWay,
+    Bridge,
+    CutLeader,
+    BadNetwork,
+    Pause,
+    ClockJump,
+    SlowDisk,
+    HandOver,
+    ChangeMembers,
+    LoseDisk,
+}
+
+const ALL: [Fault; 15] = [
+    Fault::CrashAny,
+    Fault::CrashLeader,
+    Fault::CrashNextLeader,
+    Fault::CrashAll,
+    Fault::CutInTwo,
+    Fault::CutOneWay,
+    Fault::Bridge,
+    Fault::CutLeader,
+    Fault::BadNetwork,
+    Fault::Pause,
+    Fault::ClockJump,
+    Fault::SlowDisk,
+    Fault::HandOver,
+    Fault::ChangeMembers,
+    Fault::LoseDisk,
+];
+
+pub struct Faults {
+    kinds: Vec<Fault>,
+    /// Usually between two of them.
+    pause: u64,
+    /// Leases need clocks that run nearly alike.
+    pub has_leases: bool,
+    has_wild_clocks: bool,
+}
+
+impl Faults {
+    pub fn new(prng: &mut Prng, bug: Option<Bug>) -> Self {
+        let has_wild_clocks = bug == Some(Bug::LeasesTrustWildClocks);
+        let has_leases = has_wild_clocks || prng.one_in(4);
+        let mut kinds = match bug {
+            // These show rarely if much else goes wrong.
+            Some(Bug::LeasesTrustWildClocks | Bug::VotesCountTwice) => {
+                vec![Fault::CutLeader, Fault::CutInTwo]
+            }
+            _ => ALL.into_iter().filter(|_| prng.one_in(2)).collect(),
+        };
+        kinds.retain(|fault| *fault != Fault::ClockJump || !has_leases);
+        let pauses = match bug {
+            Some(_) => [50, 50, 100, 200],
+            None => [100, 500, 2_000, 8_000],
+        };
+        Self {
+            kinds,
+            pause: pauses[prng.below(4) as usize] * MILLISECOND,
+            has_leases,
+            has_wild_clocks,
+        }
+    }
+
+    /// Nothing goes wrong.
+    pub const fn none() -> Self {
+        Self {
+            kinds: Vec::new(),
+            pause: SECOND,
+            has_leases: false,
+            has_wild_clocks: false,
+        }
+    }
+
+    /// A machine that was just switched on.
+    pub fn clock(&self, prng: &mut Prng) -> Clock {
+        let most = match (self.has_wild_clocks, self.has_leases) {
+            (true, _) => 900,
+            (_, true) => 45,
+            _ => 300,
+        };
+        Clock {
+            ahead: prng.below(1_000 * SECOND),
+            drift: prng.below(2 * most) as i64 - most as i64,
+        }
+    }
+
+    /// Does something bad, or ends it; says when to come again.
+    pub fn strike(&mut self, world: &mut World) -> Result<u64, String> {
+        let prng = &mut world.around.prng;
+        let wait = prng.below(2 * self.pause);
+        let Some(kind) = self.kinds.get(prng.below(self.kinds.len() as u64) as usize) else {
+            return Ok(wait);
+        };
+        let any = prng.below(world.nodes.len() as u64) as usize;
+        if prng.one_in(3) {
+            world.network.cut.clear();
+            world.network.lost = 0;
+            world.network.delay = 500 * MICROSECOND;
+        }
+        match *kind {
+            Fault::CrashAny => self.crash(world, any),
+            Fault::CrashLeader => {
+                if let Some(leader) = world.leader() {
+                    self.crash(world, leader);
+                }
+            }
+            Fault::CrashNextLeader => world.around.dooms_next_leader = true,
+            Fault::CrashAll => {
+                for node in 0..world.nodes.len() {
+                    if world.nodes[node].raft.is_some() {
+                        world.crash(node)?;
+                        world.start_after(node, 100 * MILLISECOND);
+                    }
+                }
+            }
+            Fault::Pause => {
+                let pause = world.around.prng.below(SECOND);
+                world.paused_until[any] = world.now + pause;
+            }
+            Fault::ClockJump => {
+                let ahead = world.around.prng.below(2 * SECOND);
+                world.nodes[any].clock.ahead += ahead;
+            }
+            Fault::SlowDisk => {
+                let times = [2 * MILLISECOND, 20 * MILLISECOND, 300 * MILLISECOND];
+                world.flush_time[any] = times[world.around.prng.below(3) as usize];
+            }
+            Fault::HandOver => hand_over(world),
+            Fault::ChangeMembers => change_members(world),
+            Fault::LoseDisk => lose_disk(world, any)?,
+            kind => disturb_network(world, kind, any),
+        }
+        Ok(wait)
+    }
+
+    /// In the middle of whatever the node does next.
+    fn crash(&self, world: &mut World, node: usize) {
+        let prng = &mut world.around.prng;
+        world.nodes[node].fuse = 1 + prng.below(60);
+        if world.nodes[node].raft.is_none() {
+            world.nodes[node].clock = self.clock(prng);
+        }
+    }
+}
+
+fn disturb_network(world: &mut World, kind: Fault, any: usize) {
+    let size = world.nodes.len();
+    let leader = world.leader().unwrap_or(any);
+    let prng = &mut world.around.prng;
+    let side: Vec<bool> = (0..size).map(|_| prng.one_in(2)).collect();
+    let is_outward = prng.one_in(2);
+    let is_cut = |from: usize, to: usize| match kind {
+        Fault::CutInTwo => side[from] != side[to],
+        // One node still hears both sides.
+        Fault::Bridge => side[from] != side[to] && from != any && to != any,
+        Fault::CutOneWay if is_outward => from == any,
+        Fault::CutOneWay => to == any,
+        Fault::CutLeader => from == leader || to == leader,
+        _ => false,
+    };
+    let ways = (0..size).flat_map(|from| (0..size).map(move |to| (from, to)));
+    let cut = ways.filter(|(from, to)| is_cut(*from, *to));
+    world.network.cut = cut.collect();
+    if kind == Fault::BadNetwork {
+        world.network.lost = [0, 20, 300][prng.below(3) as usize];
+        world.network.doubled = [0, 100][prng.below(2) as usize];
+        let delays = [MILLISECOND, 20 * MILLISECOND, 200 * MILLISECOND];
+        world.network.delay = delays[prng.below(3) as usize];
+    }
+}
+
+fn leading(world: &mut World) -> Option<&mut Raft> {
+    let leader = world.leader()?;
+    world.nodes[leader].raft.as_deref_mut()
+}
+
+fn hand_over(world: &mut World) {
+    let to = world.around.prng.below(2 * world.nodes.len() as u64) as u8;
+    let to = (usize::from(to) < world.nodes.len()).then_some(NodeId(to + 1));
+    let now = world
+        .leader()
+        .map(|leader| world.nodes[leader].now(world.now));
+    if let (Some(now), Some(raft)) = (now, leading(world)) {
+        // Refused while the members change, or when it is the leader itself.
+        let _ = raft.hand_over(now, to);
+    }
+}
+
+/// Any change that keeps three voters, so that one disk can be lost.
+fn change_members(world: &mut World) {
+    let members: Vec<_> = world.nodes.iter().map(|node| node.member()).collect();
+    let mut prng = Prng::new(world.around.prng.next_u64());
+    let Some(raft) = leading(world) else {
+        return;
+    };
+    let lost = raft.peers().find_map(|peer| {
+        let current = members[usize::from(peer.member.node.0) - 1];
+        (current != peer.member).then_some(current)
+    });
+    if let Some(current) = lost {
+        let _ = raft.change(&[Change::Add(current)]);
+        return;
+    }
+    let mut changes = Vec::new();
+    for _ in 0..1 + prng.below(3) {
+        let member = members[prng.below(members.len() as u64) as usize];
+        changes.push(match prng.below(5) {
+            0 => Change::Remove(member.node),
+            1 => Change::Demote(member.node),
+            2 => Change::Add(member),
+            _ => Change::Promote(member.node),
+        });
+    }
+    let voters = |members: &Membership| {
+        let seats = members.seats().iter();
+        seats.filter(|seat| seat.now == Part::Voter).count()
+    };
+    if let Ok(after) = raft.members().change(&changes)
+        && voters(&after) >= voters(raft.members()).min(3)
+    {
+        // Refused while another one is under way, or a learner is behind.
+        let _ = raft.change(&changes);
+    }
+}
+
+/// A disk may only be lost while all others are there: what is on a majority is then still on
+/// enough of them.
+fn lose_disk(world: &mut World, any: usize) -> Result<(), String> {
+    let Some(leader) = world.leader().filter(|leader| *leader != any) else {
+        return Ok(());
+    };
+    let is_current = |world: &World, node: NodeId, identity: u64| {
+        let node = &world.nodes[usize::from(node.0) - 1];
+        node.identity == identity && node.raft.is_some()
+    };
+    let Some(raft) = &world.nodes[leader].raft else {
+        return Ok(());
+    };
+    let (view, members) = (raft.view(), raft.members());
+    let is_calm = view.role == RoleView::Leader
+        && view.commit == view.last.index
+        && !members.is_joint()
+        && members.voters().count() >= 3
+        && members
+            .voters()
+            .all(|it| is_current(world, it.node, it.identity));
+    if is_calm {
+        world.crash(any)?;
+        let identity = world.around.prng.next_u64();
+        if world.around.bug != Some(Bug::EmptyDisksKeepTheirIdentity) {
+            world.nodes[any].identity = identity;
+        }
+        world.nodes[any].disk = crate::disk::Disk::default();
+        world.start_after(any, 10 * MILLISECOND);
+    }
+    Ok(())
+}

@@ -1,0 +1,260 @@
+//! A few nodes in which a scenario decides what happens, and reads every message.
+//!
+//! Each node has its own clock, which stands still until a scenario moves it.
+
+use crate::words::{describe, describe_entry};
+use rayos_base::time::Instant;
+use rayos_raft::{
+    Committed, Content, Member, Message, NodeId, Raft, ReadState, ReadTicket, Record, Recovery,
+    RoleView, Settings, Start,
+};
+use rayos_wal::{LogModel, Lsn};
+use std::collections::BTreeMap;
+use std::fmt::Write;
+
+pub struct Node {
+    pub member: Member,
+    pub raft: Option<Raft>,
+    pub log: LogModel,
+    /// Its log waits for `flush`.
+    pub is_slow: bool,
+    pub now: Instant,
+    /// What its log on the disk says.
+    pub entries: BTreeMap<u64, String>,
+    pub state: String,
+    pub reads: Vec<(ReadTicket, String)>,
+    /// What was said of it last.
+    pub known: Option<(RoleView, u64, Option<NodeId>)>,
+}
+
+#[derive(Default)]
+pub struct Lab {
+    pub nodes: Vec<Node>,
+    /// Messages on their way, in their order.
+    pub sent: Vec<(NodeId, NodeId, Vec<u8>)>,
+    /// Those that come a second time.
+    pub recorded: Vec<(NodeId, NodeId, Vec<u8>)>,
+    pub cut: Vec<(u8, u8)>,
+    pub settings: Settings,
+    pub said: String,
+}
+
+pub type Done = Result<(), String>;
+
+impl Lab {
+    pub fn node(&mut self, node: u8) -> Result<&mut Node, String> {
+        let at = usize::from(node).wrapping_sub(1);
+        self.nodes
+            .get_mut(at)
+            .ok_or(format!("there is no node {node}"))
+    }
+
+    pub fn raft(&mut self, node: u8) -> Result<&mut Raft, String> {
+        let raft = self.node(node)?.raft.as_mut();
+        raft.ok_or(format!("node {node} is off"))
+    }
+
+    /// `nodes 5 voters=3 leases log=4000`
+    pub fn found(&mut self, count: u8, options: &[&str]) -> Done {
+        let mut voters = count;
+        for option in options {
+            match option.split_once('=') {
+                Some(("voters", value)) => voters = value.parse().map_err(|_| "how many?")?,
+                Some(("log", value)) => {
+                    self.settings.log_bytes_max = value.parse().map_err(|_| "how many?")?;
+                }
+                _ => self.settings.has_lease_reads = true,
+            }
+        }
+        for number in 1..=count {
+            let (node, identity) = (NodeId(number), number.into());
+            self.nodes.push(Node {
+                member: Member { node, identity },
+                raft: None,
+                log: LogModel::default(),
+                is_slow: false,
+                now: Instant::ZERO,
+                entries: BTreeMap::new(),
+                state: String::new(),
+                reads: Vec::new(),
+                known: None,
+            });
+        }
+        let founders: Vec<_> = self.nodes.iter().map(|node| node.member).collect();
+        for number in 1..=count {
+            self.prepare(number)?;
+            if number <= voters {
+                let founded = self.raft(number)?.found(&founders[..voters.into()]);
+                founded.map_err(|why| why.to_string())?;
+            }
+            self.step(usize::from(number) - 1)?;
+        }
+        self.said.clear();
+        Ok(())
+    }
+
+    pub fn prepare(&mut self, number: u8) -> Done {
+        let settings = self.settings;
+        let node = self.node(number)?;
+        let mut recovery = Recovery::default();
+        for (lsn, record) in node.log.records() {
+            recovery.learn(lsn, record).map_err(|why| why.to_string())?;
+        }
+        let start = Start {
+            node: node.member.node,
+            new_identity: node.member.identity,
+            seed: number.into(),
+            settings,
+        };
+        let raft = Raft::new(recovery, start, node.now, node.log.durable());
+        node.raft = Some(raft.map_err(|why| why.to_string())?);
+        node.state.clear();
+        node.is_slow = false;
+        Ok(())
+    }
+
+    pub fn start(&mut self, number: u8) -> Done {
+        self.prepare(number)?;
+        self.step(usize::from(number) - 1)
+    }
+
+    /// All that was not flushed is gone.
+    pub fn crash(&mut self, number: u8) -> Done {
+        let node = self.node(number)?;
+        (node.raft, node.known) = (None, None);
+        node.reads.clear();
+        node.log.crash(Lsn(0));
+        node.entries.clear();
+        let records: Vec<_> = node.log.records().map(|(_, it)| it.to_vec()).collect();
+        records
+            .iter()
+            .for_each(|record| observe(&mut node.entries, record));
+        Ok(())
+    }
+
+    /// Lets a node do all that it can now.
+    pub fn step(&mut self, at: usize) -> Done {
+        let node = &mut self.nodes[at];
+        let Some(raft) = &mut node.raft else {
+            return Ok(());
+        };
+        loop {
+            let before = node.log.durable();
+            raft.step(node.now, before);
+            raft.persist(&mut |record| {
+                observe(&mut node.entries, record);
+                Some(node.log.append(record))
+            });
+            if !node.is_slow {
+                node.log.flush(node.log.last_lsn());
+            }
+            if node.log.durable() == before {
+                break;
+            }
+        }
+        let number = node.member.node;
+        while let Some((to, message)) = raft.next_message() {
+            let mut bytes = Vec::new();
+            message.emit(&mut bytes);
+            if !self.cut.contains(&(number.0, to.0)) {
+                self.sent.push((number, to, bytes));
+            }
+        }
+        while let Some(committed) = raft.next_committed() {
+            match committed {
+                Committed::Entry(_, Content::Data(data)) => {
+                    let is_long = data.len() > 20;
+                    node.state += &if is_long {
+                        "#".into()
+                    } else {
+                        String::from_utf8_lossy(&data)
+                    };
+                }
+                Committed::Entry(..) => {}
+                Committed::Snapshot(snapshot) => {
+                    let text = snapshot.chunks.concat();
+                    let text = text.split(|byte| *byte == 0).next().unwrap_or_default();
+                    node.state = String::from_utf8_lossy(text).into_owned();
+                }
+            }
+        }
+        for (ticket, name) in std::mem::take(&mut node.reads) {
+            let what = match raft.read_state(ticket) {
+                ReadState::Waiting => {
+                    node.reads.push((ticket, name));
+                    continue;
+                }
+                ReadState::Ready => format!("reads \"{}\"", node.state),
+                ReadState::Void => "is told to ask again".to_string(),
+            };
+            let _ = writeln!(self.said, "{name} {what}");
+        }
+        let view = raft.view();
+        let known = (view.role, view.term, view.leader);
+        if node.known.replace(known) != Some(known) {
+            let role = match (view.role, view.leader) {
+                (RoleView::Leader, _) => "leads".to_string(),
+                (RoleView::Candidate, _) => "wants to lead".to_string(),
+                (_, Some(leader)) => format!("follows {leader}"),
+                (_, None) => "has no leader".to_string(),
+            };
+            let _ = writeln!(self.said, "    {number} {role} in term {}", view.term);
+        }
+        Ok(())
+    }
+
+    /// Delivers messages and those that follow from them, all or those of one way.
+    pub fn deliver(&mut self, way: Option<(u8, u8)>, is_shown: bool) -> Done {
+        let said = self.said.clone();
+        for _ in 0..20_000 {
+            let fits = |(from, to, _): &(NodeId, NodeId, Vec<u8>)| {
+                way.is_none_or(|way| way == (from.0, to.0))
+            };
+            let Some(next) = self.sent.iter().position(fits) else {
+                if !is_shown {
+                    self.said = said;
+                }
+                return Ok(());
+            };
+            let (from, to, bytes) = self.sent.remove(next);
+            if let Ok(message) = Message::parse(&bytes) {
+                let _ = writeln!(self.said, "{from} -> {to}  {}", describe(&message));
+            }
+            let node = self.node(to.0)?;
+            if let Some(raft) = &mut node.raft {
+                let received = raft.receive(node.now, from, &bytes);
+                if let Err(why) = received {
+                    let _ = writeln!(self.said, "    {to} refuses it: {why}");
+                }
+                self.step(usize::from(to.0) - 1)?;
+            }
+        }
+        Err("the nodes do not come to rest".to_string())
+    }
+}
+
+fn observe(entries: &mut BTreeMap<u64, String>, record: &[u8]) {
+    match Record::parse(record) {
+        Ok(Record::Entries {
+            first,
+            entries: new,
+        }) => {
+            entries.split_off(&first);
+            entries.extend((first..).zip(new.iter()).map(|(index, entry)| {
+                let text = format!("{}/{index} {}", entry.term, describe_entry(entry));
+                (index, text)
+            }));
+        }
+        Ok(Record::Snapshot(end)) => {
+            let kept = entries.split_off(&(end.at.index + 1));
+            let kept = if end.replaces_log {
+                BTreeMap::new()
+            } else {
+                kept
+            };
+            *entries = kept;
+            entries.insert(end.at.index, format!("snapshot {}", end.at));
+        }
+        _ => {}
+    }
+}

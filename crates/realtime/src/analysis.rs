@@ -1,0 +1,266 @@
+//! Schedulability analysis of one core, with the steps of its computation.
+//!
+//! The deadline band gets the processor-demand test (QPA: Zhang and Burns, 2009), the fixed band response-time analysis
+//! (Joseph and Pandya, 1986), both with blocking under priority inheritance. Members of a group are tested against the
+//! linear bound of its supply (Shin and Lee, 2003).
+//!
+//! Limits: a test that has not ended after `STEPS_MAX` steps fails.
+
+use crate::spec::{Algorithm, Band, NEVER, Nanos, PERIOD_MAX, Spec, Strictness, Work};
+use alloc::vec::Vec;
+
+const STEPS_MAX: usize = 1_000;
+/// Utilizations have 64 bits behind the point.
+const POINT: u32 = 64;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Test {
+    /// Of the deadline band in a group, or in none: time per second.
+    Utilization(Option<usize>),
+    /// Of the same: the time that all jobs need which are due within a window.
+    Demand(Option<usize>),
+    /// The worst response time of a task.
+    Response(usize),
+    /// How long ordinary threads may need to get their part of a second.
+    Reserve,
+}
+
+#[derive(Clone, Debug)]
+pub struct Check {
+    pub test: Test,
+    /// The terms of a utilization, the windows that were tried, or the iterations of a response time.
+    pub steps: Vec<Nanos>,
+    pub blocking: Nanos,
+    /// `None` if the test gave up.
+    pub needed: Option<Nanos>,
+    pub available: Nanos,
+    /// Does more depend on it than soft tasks?
+    pub is_required: bool,
+}
+
+impl Check {
+    pub fn is_passed(&self) -> bool {
+        self.needed.is_some_and(|needed| needed <= self.available)
+    }
+
+    pub fn refuses(&self) -> bool {
+        self.is_required && !self.is_passed()
+    }
+}
+
+/// Tests tasks, given with their indices. Ordinary threads must get `reserve` in every second.
+pub fn analyze(tasks: &[(usize, Spec)], reserve: Nanos) -> Vec<Check> {
+    let mut checks = Vec::new();
+    let core = Level::new(tasks, None, (1, 1));
+    core.check(&mut checks);
+    for (index, group) in tasks.iter().filter(|(_, it)| it.work == Work::Group) {
+        Level::new(tasks, Some(*index), (group.budget, group.period)).check(&mut checks);
+    }
+    if reserve > 0 {
+        let ordinary = Spec::new(Algorithm::ProportionalShare, reserve, PERIOD_MAX);
+        checks.push(core.response(Test::Reserve, &ordinary));
+    }
+    checks
+}
+
+/// Tasks that compete directly, and the `budget` per `period` that they have.
+struct Level {
+    group: Option<usize>,
+    tasks: Vec<(usize, Spec)>,
+    budget: Nanos,
+    period: Nanos,
+}
+
+impl Level {
+    fn new(
+        tasks: &[(usize, Spec)],
+        group: Option<usize>,
+        (budget, period): (Nanos, Nanos),
+    ) -> Self {
+        let own = tasks
+            .iter()
+            .filter(|(_, it)| it.group == group && it.has_budget());
+        Self {
+            group,
+            tasks: own.copied().collect(),
+            budget,
+            period,
+        }
+    }
+
+    fn specs(&self) -> impl Iterator<Item = &Spec> {
+        self.tasks.iter().map(|(_, spec)| spec)
+    }
+
+    fn by_deadline(&self) -> impl Iterator<Item = &Spec> {
+        self.specs()
+            .filter(|it| it.algorithm.band() == Band::Deadline)
+    }
+
+    fn check(&self, checks: &mut Vec<Check>) {
+        if self.by_deadline().next().is_some() {
+            self.check_deadlines(checks);
+        }
+        let fixed = self
+            .tasks
+            .iter()
+            .filter(|(_, it)| it.algorithm.band() == Band::Fixed);
+        checks.extend(fixed.map(|(index, spec)| self.response(Test::Response(*index), spec)));
+    }
+
+    /// The longest that it takes to get this much of the processor.
+    fn time_for(&self, work: Nanos) -> Nanos {
+        scale(work, self.period, self.budget).saturating_add(2 * (self.period - self.budget))
+    }
+
+    /// Each resource of urgent tasks can be in the hands of one other task, once.
+    fn blocking(&self, is_urgent: impl Fn(&Spec) -> bool) -> Nanos {
+        let mut seen = Vec::new();
+        let mut sum = 0;
+        for resource in self
+            .specs()
+            .filter(|it| is_urgent(it))
+            .filter_map(|it| it.resource)
+        {
+            if !seen.contains(&resource) {
+                seen.push(resource);
+                let others = self
+                    .specs()
+                    .filter(|it| it.resource == Some(resource) && !is_urgent(it));
+                sum += others.map(|it| it.hold).max().unwrap_or(0);
+            }
+        }
+        sum
+    }
+
+    fn response(&self, test: Test, own: &Spec) -> Check {
+        let rank = own.fixed_rank();
+        let blocking = self.blocking(|it| it.fixed_rank() <= rank);
+        let ahead = self
+            .tasks
+            .iter()
+            .filter(|(index, it)| Test::Response(*index) != test && it.fixed_rank() <= rank);
+        let (mut steps, mut needed) = (Vec::new(), None);
+        let mut window = self.time_for(own.budget + blocking);
+        while needed.is_none() && steps.len() < STEPS_MAX {
+            steps.push(window);
+            let taken: Nanos = ahead.clone().map(|(_, it)| interference(it, window)).sum();
+            let next = self.time_for(own.budget + blocking + taken);
+            needed = (next == window || window > own.deadline).then_some(window);
+            window = next;
+        }
+        let is_required = own.strictness != Strictness::Soft;
+        Check {
+            test,
+            steps,
+            blocking,
+            needed,
+            available: own.deadline,
+            is_required,
+        }
+    }
+
+    fn check_deadlines(&self, checks: &mut Vec<Check>) {
+        let share =
+            |budget: Nanos, period: Nanos| (u128::from(budget) << POINT) / u128::from(period);
+        let per_second =
+            |share: u128| (share * u128::from(PERIOD_MAX)).div_ceil(1 << POINT) as Nanos;
+        let shares = || self.by_deadline().map(|it| share(it.budget, it.period));
+        let (used, supplied) = (shares().sum(), share(self.budget, self.period));
+        let is_required = self
+            .by_deadline()
+            .any(|it| it.strictness != Strictness::Soft);
+        let utilization = Check {
+            test: Test::Utilization(self.group),
+            steps: shares().map(per_second).collect(),
+            blocking: 0,
+            needed: Some(per_second(used)),
+            available: per_second(supplied),
+            is_required,
+        };
+        let horizon = utilization
+            .is_passed()
+            .then(|| self.horizon(supplied.saturating_sub(used)));
+        checks.push(utilization);
+        checks.extend(horizon.and_then(|horizon| self.demand(horizon, is_required)));
+    }
+
+    /// No longer window can be the first to fail. It is 0 where the utilization decides alone.
+    fn horizon(&self, spare: u128) -> Nanos {
+        const YEARS: Nanos = NEVER >> 8;
+        let early = self
+            .by_deadline()
+            .map(|it| scale(it.period - it.deadline, it.budget, it.period));
+        let excess = early.chain(self.specs().map(|it| it.hold)).sum::<Nanos>() + self.time_for(0);
+        let caught_up = (u128::from(excess) << POINT) / spare.max(1);
+        let hyperperiod = self.by_deadline().fold(1, |all: Nanos, it| {
+            (all / gcd(all, it.period)).saturating_mul(it.period)
+        });
+        caught_up.min(u128::from(2 * hyperperiod.min(YEARS))) as Nanos
+    }
+
+    /// Walks down from the horizon, and reports the tightest window on its way.
+    fn demand(&self, horizon: Nanos, is_required: bool) -> Option<Check> {
+        let mut check = Check {
+            test: Test::Demand(self.group),
+            steps: Vec::new(),
+            blocking: 0,
+            needed: Some(0),
+            available: NEVER,
+            is_required,
+        };
+        let (mut below, mut least_slack) = (horizon + 1, Some(NEVER));
+        while check.is_passed()
+            && let Some(window) = self.deadline_before(below)
+        {
+            let blocking =
+                self.blocking(|it| it.algorithm.band() == Band::Deadline && it.deadline <= window);
+            let work: Nanos = self.by_deadline().map(|it| demand(it, window)).sum();
+            // Windows between that time and this one need no more.
+            below = self.time_for(work + blocking);
+            if window.checked_sub(below) < least_slack {
+                least_slack = window.checked_sub(below);
+                (check.needed, check.available, check.blocking) = (Some(below), window, blocking);
+            }
+            check.steps.push(window);
+            check.needed = check.needed.filter(|_| check.steps.len() < STEPS_MAX);
+        }
+        (!check.steps.is_empty()).then_some(check)
+    }
+
+    fn deadline_before(&self, time: Nanos) -> Option<Nanos> {
+        let last = |it: &Spec| {
+            Some(time.checked_sub(it.deadline + 1)? / it.period * it.period + it.deadline)
+        };
+        self.by_deadline().filter_map(last).max()
+    }
+}
+
+/// The most that a task runs within a window.
+fn interference(spec: &Spec, window: Nanos) -> Nanos {
+    match spec.algorithm {
+        // It gets a new budget whenever it is not ahead of its bandwidth.
+        Algorithm::ConstantBandwidth => {
+            spec.budget + scale(window.saturating_sub(spec.budget), spec.budget, spec.period)
+        }
+        _ => window.div_ceil(spec.period) * spec.budget,
+    }
+}
+
+/// The most work of a task that both arrives and is due within a window.
+fn demand(spec: &Spec, window: Nanos) -> Nanos {
+    match spec.algorithm {
+        Algorithm::ConstantBandwidth => scale(window, spec.budget, spec.period),
+        _ => (window + spec.period - spec.deadline) / spec.period * spec.budget,
+    }
+}
+
+/// Rounds up.
+fn scale(time: Nanos, times: Nanos, over: Nanos) -> Nanos {
+    let scaled = (u128::from(time) * u128::from(times)).div_ceil(over.into());
+    scaled.try_into().unwrap_or(NEVER)
+}
+
+fn gcd(a: Nanos, b: Nanos) -> Nanos {
+    if b == 0 { a } else { gcd(b, a % b) }
+}

@@ -1,0 +1,154 @@
+//! Budgets: when each policy refills them, and how it ranks a task.
+//!
+//! Invariant: whatever a task does, it gets no more time than `analysis` assumes.
+
+use crate::spec::{Algorithm, Band, NEVER, Nanos, Rank, Spec};
+use rayos_base::fixed::Vec;
+
+/// Laxity is compared in these steps, or equal tasks would switch all the time.
+const LAXITY_STEP: Nanos = 500_000;
+/// Pending refills of a sporadic server; further ones delay the last.
+const REFILLS_MAX: usize = 8;
+
+#[derive(Default)]
+pub struct Budget {
+    pub left: Nanos,
+    /// For a sporadic server: when what it spends now comes back.
+    deadline: Nanos,
+    /// What it overdrew because the timer was late.
+    debt: Nanos,
+    /// Since the last refill was queued.
+    spent: Nanos,
+    /// Times and amounts, the earliest first.
+    refills: Vec<(Nanos, Nanos), REFILLS_MAX>,
+    is_active: bool,
+}
+
+impl Budget {
+    /// Empty until `start`.
+    pub fn new(spec: &Spec, start: Nanos) -> Self {
+        let mut budget = Self {
+            deadline: start,
+            spent: spec.budget,
+            ..Self::default()
+        };
+        budget.queue_refill();
+        budget
+    }
+
+    #[inline]
+    pub fn charge(&mut self, ran: Nanos) {
+        let paid = ran.min(self.left);
+        self.left -= paid;
+        self.spent += paid;
+        self.debt += ran - paid;
+    }
+
+    /// A period begins.
+    #[inline]
+    pub fn renew(&mut self, spec: &Spec, at: Nanos) {
+        (self.left, self.deadline) = (spec.budget, at + spec.deadline);
+    }
+
+    /// Has a constant-bandwidth server with work not got its budget in time? Then this was its deadline.
+    #[inline]
+    pub fn missed(&self, spec: &Spec, now: Nanos) -> Option<Nanos> {
+        let is_owed =
+            spec.algorithm == Algorithm::ConstantBandwidth && self.is_active && self.left > 0;
+        (is_owed && self.deadline <= now).then_some(self.deadline)
+    }
+
+    /// The task has no work.
+    #[inline]
+    pub fn rest(&mut self, spec: &Spec) {
+        if core::mem::take(&mut self.is_active) && spec.algorithm == Algorithm::SporadicServer {
+            self.queue_refill();
+        }
+    }
+
+    /// The task has work, which came at `since` if it rested before. Returns when to call again.
+    #[inline]
+    pub fn serve(&mut self, spec: &Spec, since: Nanos, now: Nanos) -> Nanos {
+        let woke = (!core::mem::replace(&mut self.is_active, true)).then_some(since);
+        match spec.algorithm {
+            Algorithm::ConstantBandwidth => self.serve_bandwidth(spec, woke, now),
+            Algorithm::SporadicServer => self.serve_sporadic(spec, woke, now),
+            _ => NEVER,
+        }
+    }
+
+    /// Abeni and Buttazzo (1998), with hard reservations: an empty server waits for its deadline.
+    fn serve_bandwidth(&mut self, spec: &Spec, woke: Option<Nanos>, now: Nanos) -> Nanos {
+        let is_too_dense =
+            |at: &Nanos| self.left * spec.period >= self.deadline.saturating_sub(*at) * spec.budget;
+        let start = woke.filter(is_too_dense).unwrap_or(self.deadline);
+        if start <= now {
+            self.renew(
+                spec,
+                if now - start < spec.period {
+                    start
+                } else {
+                    now
+                },
+            );
+            // A longer delay was the machine's fault.
+            self.left -= core::mem::take(&mut self.debt).min(spec.budget / 2);
+        }
+        self.deadline
+    }
+
+    /// Stanovich and others (2010): refills merge only at a wake-up, so none comes back early as it can in POSIX.
+    fn serve_sporadic(&mut self, spec: &Spec, woke: Option<Nanos>, now: Nanos) -> Nanos {
+        if let Some(at) = woke {
+            self.deadline = at + spec.period;
+            while self.maybe_refill(spec, at) {}
+        }
+        if self.left == 0 {
+            self.queue_refill();
+            self.maybe_refill(spec, now);
+        }
+        let next = self.refills.first().filter(|_| self.left == 0);
+        next.map_or(NEVER, |(at, _)| *at)
+    }
+
+    fn maybe_refill(&mut self, spec: &Spec, now: Nanos) -> bool {
+        let Some(&(at, amount)) = self.refills.first().filter(|(at, _)| *at <= now) else {
+            return false;
+        };
+        self.refills.remove(0);
+        self.left += amount;
+        self.deadline = self.deadline.max(at + spec.period);
+        true
+    }
+
+    fn queue_refill(&mut self) {
+        let amount = core::mem::take(&mut self.spent);
+        if amount > 0
+            && self.refills.push((self.deadline, amount)).is_err()
+            && let Some(last) = self.refills.last_mut()
+        {
+            *last = (self.deadline, last.1 + amount);
+        }
+    }
+
+    /// How long the task can run until its rank changes; something is left.
+    #[inline]
+    pub fn step(&self, spec: &Spec) -> Nanos {
+        match spec.algorithm {
+            Algorithm::LeastLaxity => (self.left - 1) % LAXITY_STEP + 1,
+            _ => self.left,
+        }
+    }
+
+    /// Least laxity is EDF on the latest time at which the next step may end. So both mix, and pass the same test.
+    #[inline]
+    pub fn rank(&self, spec: &Spec) -> Rank {
+        match spec.algorithm.band() {
+            Band::Deadline => Rank::new(
+                Band::Deadline,
+                self.deadline - (self.left - self.step(spec)),
+            ),
+            _ => spec.fixed_rank(),
+        }
+    }
+}

@@ -1,0 +1,65 @@
+//! Real-time tasks: their parameters, their schedule, and its analysis.
+//!
+//! Scheduling is partitioned: a task stays on one core, and each core has its own `Schedule`.
+#![cfg_attr(target_os = "none", no_std)]
+#![forbid(unsafe_code)]
+
+extern crate alloc;
+#[macro_use]
+extern crate rayos_base;
+
+pub mod analysis;
+mod budget;
+pub mod schedule;
+pub mod spec;
+pub mod task;
+#[cfg(test)]
+mod tests;
+
+use self::spec::Spec;
+use self::task::{Miss, Statistics};
+use rayos_base::tenant::Tenant;
+use rayos_base::time::Duration;
+
+limits! {
+    /// Real-time tasks of one core; each decision of its scheduler looks at all of them.
+    CORE_TASKS_MAX = 32;
+}
+
+/// The tests of the Thread-Metric suite.
+pub const THREAD_METRIC: [&str; 8] = [
+    "basic",
+    "cooperative",
+    "preemptive",
+    "interrupt",
+    "interrupt-preemption",
+    "message",
+    "synchronization",
+    "memory",
+];
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct TaskId {
+    pub core: usize,
+    /// Its place in the core's schedule.
+    pub index: usize,
+}
+
+/// Cores that run real-time tasks. Admission is up to the caller.
+pub trait RealTimeCores: Sync {
+    fn create(&self, id: TaskId, name: &str, spec: Spec) -> Result<(), &'static str>;
+    /// Changes the timing, from the end of the current period on.
+    fn change(&self, id: TaskId, spec: Spec);
+    fn delete(&self, id: TaskId);
+    /// Sets the tenant whose jobs the task runs.
+    fn assign(&self, id: TaskId, tenant: Option<Tenant>);
+    /// `None` if a job has panicked, which ends the task's thread.
+    fn statistics(&self, id: TaskId) -> Option<Statistics>;
+    fn take_miss(&self, core: usize) -> Option<Miss>;
+    /// Keeps ordinary threads off a core other than the first, or lets them back.
+    fn isolate(&self, core: usize, is_isolated: bool);
+    /// Starts threads that load a core and the heap; `None` ends them.
+    fn load(&self, core: Option<usize>) -> Result<(), &'static str>;
+    /// Runs a test of `THREAD_METRIC` and returns its operations per second. It blocks, so only jobs may call it.
+    fn measure(&self, test: usize, span: Duration) -> Result<u64, &'static str>;
+}

@@ -1,0 +1,270 @@
+//! One real-time task: its jobs, its deadlines, and who delayed it.
+
+use crate::CORE_TASKS_MAX;
+use crate::budget::Budget;
+use crate::spec::{Band, NEVER, Nanos, Rank, Spec, Strictness, Work};
+use rayos_base::fixed::Queue;
+use rayos_base::histogram::Histogram;
+use rayos_base::time::Duration;
+
+/// Misses that nobody has fetched yet; further ones are only counted.
+pub(crate) type Misses = Queue<Miss, { MISSES_EACH * CORE_TASKS_MAX }>;
+/// So a task that misses all the time does not hide the others.
+const MISSES_EACH: usize = 2;
+/// In place of a task's index: time in which no task ran.
+pub(crate) const NO_TASK: usize = CORE_TASKS_MAX;
+
+#[derive(Clone, Debug, Default)]
+pub struct Statistics {
+    /// Finished jobs; for a tenant's task, wake-ups.
+    pub jobs: u64,
+    /// Includes periods that were skipped because of a late job.
+    pub misses: u64,
+    /// How often the budget ran out.
+    pub throttled: u64,
+    pub ran: Nanos,
+    /// From the release of a job to its end.
+    pub response_max: Option<Nanos>,
+    /// From the release of a job to its start.
+    pub latency: Histogram,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Miss {
+    pub task: usize,
+    pub deadline: Nanos,
+    /// The task itself if it overran, else the one that ran longest while it waited; `None` if that was no task.
+    pub culprit: Option<usize>,
+    /// How long the culprit ran.
+    pub taken: Nanos,
+}
+
+#[derive(Clone, Copy)]
+pub(crate) struct Job {
+    released: Nanos,
+    /// `NEVER` once it has been missed.
+    due: Nanos,
+    pub used: Nanos,
+    pub is_begun: bool,
+}
+
+/// How far a task is with its resource.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Claim {
+    None,
+    Wanted,
+    Held,
+    /// The service has taken its message.
+    Received,
+}
+
+pub struct Task {
+    pub spec: Spec,
+    /// The slot of its thread; a group has none.
+    pub slot: Option<usize>,
+    pub statistics: Statistics,
+    pub(crate) index: usize,
+    pub(crate) budget: Budget,
+    pub(crate) job: Option<Job>,
+    next_release: Nanos,
+    /// Can its thread run, or one of its members?
+    pub(crate) is_awake: bool,
+    /// When a tenant's task woke, until it runs.
+    pub(crate) woke_at: Option<Nanos>,
+    pub(crate) claim: Claim,
+    pub(crate) message: u64,
+    /// As of the last decision.
+    pub(crate) rank: Rank,
+    /// Virtual time of a share: its run time divided by its weight.
+    pub(crate) pass: u64,
+    /// How long each task ran while this one waited.
+    delays: [Nanos; NO_TASK + 1],
+    /// The entries of `delays` that are valid; clearing them all would delay each release.
+    delayers: u64,
+}
+
+impl Task {
+    pub fn new(index: usize, spec: Spec, slot: Option<usize>) -> Self {
+        Self {
+            spec,
+            slot,
+            index,
+            statistics: Statistics::default(),
+            budget: Budget::default(),
+            job: None,
+            next_release: NEVER,
+            is_awake: false,
+            woke_at: None,
+            claim: Claim::None,
+            message: 0,
+            rank: Rank::NONE,
+            pass: 0,
+            delays: [0; _],
+            delayers: 0,
+        }
+    }
+
+    pub(crate) fn start_at(&mut self, start: Nanos) {
+        self.budget = Budget::new(&self.spec, start);
+        self.job = None;
+        if self.spec.work == Work::Periodic {
+            self.next_release = start;
+        }
+    }
+
+    /// Handles what is due and sets the rank. Returns the time of its next event.
+    #[inline]
+    pub(crate) fn update(&mut self, now: Nanos, share_clock: u64, misses: &mut Misses) -> Nanos {
+        if self.due() <= now {
+            self.on_late(misses);
+        }
+        if self.next_release <= now {
+            self.release(now);
+        }
+        let event = self.due().min(self.next_release);
+        let since = match self.spec.work {
+            Work::Periodic => self
+                .job
+                .map(|job| if job.is_begun { now } else { job.released }),
+            Work::Tenant | Work::Group => Some(now),
+            Work::Service => None,
+        };
+        let Some(since) = since.filter(|_| self.is_awake) else {
+            self.budget.rest(&self.spec);
+            self.rank = Rank::NONE;
+            return event;
+        };
+        if self.job.is_none() {
+            self.watch_server(now, misses);
+        }
+        let refill = self.budget.serve(&self.spec, since, now);
+        self.rank = if !self.spec.has_budget() {
+            // Sleeping earns no credit.
+            self.pass = self.pass.max(share_clock);
+            Rank::new(Band::Share, self.pass)
+        } else if self.budget.left > 0 {
+            self.budget.rank(&self.spec)
+        } else if self.spec.strictness == Strictness::Soft && self.claim != Claim::Wanted {
+            Rank::new(Band::Background, self.statistics.ran)
+        } else {
+            Rank::NONE
+        };
+        event.min(refill)
+    }
+
+    /// Without periodic jobs, the only deadlines are those of the server.
+    fn watch_server(&mut self, now: Nanos, misses: &mut Misses) {
+        if let Some(deadline) = self.budget.missed(&self.spec, now) {
+            self.blame(deadline, 0, misses);
+        }
+        if self.rank >= Rank::new(Band::Background, 0) {
+            self.delayers = 0;
+        }
+    }
+
+    #[inline]
+    fn due(&self) -> Nanos {
+        self.job.map_or(NEVER, |job| job.due)
+    }
+
+    /// A late job takes the place of those after it, so no backlog builds up.
+    #[inline]
+    fn release(&mut self, now: Nanos) {
+        let released = self.next_release;
+        let skipped = (now - released) / self.spec.period;
+        let start = released + skipped * self.spec.period;
+        self.next_release = start + self.spec.period;
+        if !self.spec.algorithm.is_server() {
+            self.budget.renew(&self.spec, start);
+        }
+        let mut due = NEVER;
+        if self.spec.has_budget() {
+            self.statistics.misses += skipped + u64::from(self.job.is_some());
+            due = released + self.spec.deadline;
+        }
+        if self.job.is_none() {
+            self.job = Some(Job {
+                released,
+                due,
+                used: 0,
+                is_begun: false,
+            });
+            self.delayers = 0;
+            self.on_delayed(NO_TASK, now - released);
+        }
+    }
+
+    /// Starts the job that is released, if there is one.
+    #[inline]
+    pub(crate) fn maybe_begin(&mut self, now: Nanos) -> bool {
+        let Some(job) = &mut self.job else {
+            return false;
+        };
+        job.is_begun = true;
+        let latency = Duration::from_nanos(now.saturating_sub(job.released));
+        self.statistics.latency.add(latency);
+        true
+    }
+
+    pub(crate) fn finish(&mut self, now: Nanos, misses: &mut Misses) {
+        if self.due() < now {
+            self.on_late(misses);
+        }
+        // One that has not begun is the successor of a dropped job.
+        if let Some(job) = self.job.take_if(|job| job.is_begun) {
+            let statistics = &mut self.statistics;
+            statistics.jobs += 1;
+            statistics.response_max = statistics.response_max.max(Some(now - job.released));
+            self.budget.rest(&self.spec);
+        }
+    }
+
+    #[inline]
+    pub(crate) fn pay(&mut self, ran: Nanos) {
+        if !self.spec.has_budget() {
+            self.pass += ran.div_ceil(self.spec.weight);
+            return;
+        }
+        self.statistics.throttled += u64::from((1..=ran).contains(&self.budget.left));
+        self.budget.charge(ran);
+    }
+
+    #[inline]
+    pub(crate) fn on_delayed(&mut self, by: usize, ran: Nanos) {
+        self.delays[by] = self.delay_by(by) + ran;
+        self.delayers |= 1 << by;
+    }
+
+    #[inline]
+    fn delay_by(&self, other: usize) -> Nanos {
+        self.delays[other] * (self.delayers >> other & 1)
+    }
+
+    #[cold]
+    fn on_late(&mut self, misses: &mut Misses) {
+        if let Some(job) = self.job.take() {
+            self.blame(job.due, job.used, misses);
+            let goes_on = self.spec.strictness != Strictness::Firm;
+            self.job = goes_on.then_some(Job { due: NEVER, ..job });
+        }
+    }
+
+    fn blame(&mut self, deadline: Nanos, used: Nanos, misses: &mut Misses) {
+        self.statistics.misses += 1;
+        let delays = (0..=NO_TASK).map(|other| (self.delay_by(other), other));
+        let longest = delays.max().filter(|_| self.budget.left > 0);
+        let (taken, culprit) = longest.unwrap_or((used, self.index));
+        let culprit = (culprit != NO_TASK).then_some(culprit);
+        self.delayers = 0;
+        if misses.iter().filter(|it| it.task == self.index).count() == MISSES_EACH {
+            return;
+        }
+        // There is room for every task.
+        let _ = misses.push(Miss {
+            task: self.index,
+            deadline,
+            culprit,
+            taken,
+        });
+    }
+}

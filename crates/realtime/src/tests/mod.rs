@@ -1,0 +1,154 @@
+//! A simulated core without overhead, which runs the real `Schedule`.
+
+mod examples;
+mod random;
+
+use super::spec::{Algorithm::*, *};
+use crate::analysis::{Check, analyze};
+use crate::schedule::Schedule;
+use crate::task::{Miss, Statistics, Task};
+use rayos_base::prng::Prng;
+
+const US: Nanos = 1_000;
+const MS: Nanos = 1_000_000;
+
+/// What a simulated thread does next.
+#[derive(Clone, Copy)]
+enum Step {
+    Begin,
+    /// Each of these when its job has run for so long.
+    Request(Nanos),
+    Release(Nanos),
+    Finish(Nanos),
+}
+
+struct Core {
+    schedule: Schedule,
+    specs: Vec<Spec>,
+    steps: Vec<Step>,
+    /// When a tenant's thread wakes or falls asleep next, and whether it is awake.
+    moods: Vec<(Nanos, bool)>,
+    prng: Prng,
+    now: Nanos,
+    ordinary: Option<Band>,
+    ordinary_ran: Nanos,
+    misses: Vec<Miss>,
+}
+
+fn checks(specs: &[Spec], reserve: Nanos) -> Vec<Check> {
+    specs
+        .iter()
+        .for_each(|it| assert_eq!(it.check(), Ok(()), "{it:?}"));
+    analyze(
+        &specs.iter().copied().enumerate().collect::<Vec<_>>(),
+        reserve,
+    )
+}
+
+fn is_admitted(specs: &[Spec], reserve: Nanos) -> bool {
+    !checks(specs, reserve).iter().any(Check::refuses)
+}
+
+impl Core {
+    /// With seed 0, all tasks start together.
+    fn new(specs: &[Spec], seed: u64) -> Self {
+        let (mut schedule, mut prng) = (Schedule::default(), Prng::new(seed));
+        for (index, spec) in specs.iter().enumerate() {
+            let start = if seed == 0 || spec.work == Work::Group {
+                0
+            } else {
+                prng.below(spec.period)
+            };
+            schedule.insert(Box::new(Task::new(index, *spec, None)), start);
+            schedule.set_awake(index, true, 0);
+        }
+        let mood = |it: &Spec| (if it.work == Work::Tenant { 0 } else { NEVER }, false);
+        Self {
+            schedule,
+            prng,
+            specs: specs.to_vec(),
+            steps: vec![Step::Begin; specs.len()],
+            moods: specs.iter().map(mood).collect(),
+            now: 0,
+            ordinary: Some(Band::Share),
+            ordinary_ran: 0,
+            misses: Vec::new(),
+        }
+    }
+
+    fn run(mut self, until: Nanos) -> Self {
+        while self.now < until {
+            let mut next = until;
+            for (index, (at, is_awake)) in self.moods.iter_mut().enumerate() {
+                if *at <= self.now {
+                    *is_awake = !*is_awake;
+                    let longest = (2 * self.specs[index].period) >> self.prng.below(8);
+                    *at = self.now + 1 + self.prng.below(longest);
+                    self.schedule.set_awake(index, *is_awake, self.now);
+                }
+                next = next.min(*at);
+            }
+            let (chosen, event) = self.schedule.decide(self.now, self.ordinary);
+            next = next.min(event).max(self.now);
+            match chosen.filter(|it| self.specs[*it].work != Work::Tenant) {
+                Some(index) => self.execute(index, next),
+                None => {
+                    self.ordinary_ran += chosen.map_or(next - self.now, |_| 0);
+                    self.now = next;
+                }
+            }
+            self.misses
+                .extend(core::iter::from_fn(|| self.schedule.take_miss()));
+        }
+        self
+    }
+
+    /// Runs a thread until `next`, or until its next call.
+    fn execute(&mut self, index: usize, next: Nanos) {
+        let (spec, schedule, step) = (self.specs[index], &mut self.schedule, self.steps[index]);
+        if let Step::Request(goal) | Step::Release(goal) | Step::Finish(goal) = step {
+            let left = schedule
+                .used(index, self.now)
+                .map_or(0, |used| goal.saturating_sub(used));
+            if left > next - self.now {
+                self.now = next;
+                return;
+            }
+            self.now += left;
+        }
+        self.steps[index] = match step {
+            Step::Begin if spec.work == Work::Service => {
+                Step::Release(schedule.receive(index).unwrap())
+            }
+            Step::Begin => match schedule.begin(index, self.now).unwrap().resource {
+                Some(_) => {
+                    Step::Request(self.prng.below(spec.run.min(2 * spec.budget) - spec.hold))
+                }
+                None => Step::Finish(spec.run),
+            },
+            Step::Request(at) => {
+                schedule.request(index, at + spec.hold, self.now);
+                match spec.resource {
+                    Some(Resource::Lock(_)) => Step::Release(at + spec.hold),
+                    _ => Step::Finish(spec.run),
+                }
+            }
+            Step::Release(_) => {
+                schedule.release(index);
+                if spec.work == Work::Service {
+                    Step::Begin
+                } else {
+                    Step::Finish(spec.run)
+                }
+            }
+            Step::Finish(_) => {
+                schedule.finish(index, self.now);
+                Step::Begin
+            }
+        };
+    }
+
+    fn of(&self, index: usize) -> &Statistics {
+        &self.schedule.task(index).unwrap().statistics
+    }
+}

@@ -1,0 +1,81 @@
+//! The words of one command, one behind the other in one piece of memory.
+
+/// The words from here on; the first one of a whole command is its name.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Arguments<'a> {
+    /// Each word behind its length in four bytes.
+    bytes: &'a [u8],
+    count: usize,
+}
+
+impl<'a> Arguments<'a> {
+    /// Of words that `push_word` has written.
+    pub(crate) const fn new(count: usize, bytes: &'a [u8]) -> Self {
+        Self { bytes, count }
+    }
+
+    /// Reads as many bytes from the front as one command has; `None` if they are none.
+    pub(crate) fn take(bytes: &mut &'a [u8]) -> Option<Self> {
+        let (count, rest) = bytes.split_first_chunk()?;
+        let (length, rest) = rest.split_first_chunk()?;
+        let (words, rest) = rest.split_at_checked(u32::from_le_bytes(*length) as usize)?;
+        let words = Self::new(u32::from_le_bytes(*count) as usize, words);
+        *bytes = rest;
+        (words.count() == words.count).then_some(words)
+    }
+
+    pub(crate) fn write_to(self, out: &mut alloc::vec::Vec<u8>) {
+        for number in [self.count, self.bytes.len()] {
+            out.extend_from_slice(&(number as u32).to_le_bytes());
+        }
+        out.extend_from_slice(self.bytes);
+    }
+
+    /// The bytes that `write_to` appends.
+    pub(crate) const fn size(self) -> usize {
+        8 + self.bytes.len()
+    }
+
+    /// The word at `index`; empty if there is none, which the check of the arity excludes.
+    pub fn at(mut self, index: usize) -> &'a [u8] {
+        self.nth(index).unwrap_or_default()
+    }
+
+    /// The words behind the first `count`.
+    pub fn after(mut self, count: usize) -> Self {
+        for _ in 0..count {
+            self.next();
+        }
+        self
+    }
+
+    /// The first `count` words.
+    pub fn first(mut self, count: usize) -> Self {
+        self.count = self.count.min(count);
+        self
+    }
+}
+
+impl<'a> Iterator for Arguments<'a> {
+    type Item = &'a [u8];
+
+    fn next(&mut self) -> Option<&'a [u8]> {
+        self.count = self.count.checked_sub(1)?;
+        let (length, rest) = self.bytes.split_first_chunk()?;
+        let (word, rest) = rest.split_at_checked(u32::from_le_bytes(*length) as usize)?;
+        self.bytes = rest;
+        Some(word)
+    }
+
+    fn size_hint(&self) -> (usize, Option<usize>) {
+        (self.count, Some(self.count))
+    }
+}
+
+impl ExactSizeIterator for Arguments<'_> {}
+
+/// Appends a word as `Arguments` reads it.
+pub(crate) fn push_word(words: &mut alloc::vec::Vec<u8>, word: &[u8]) {
+    words.extend_from_slice(&(word.len() as u32).to_le_bytes());
+    words.extend_from_slice(word);
+}

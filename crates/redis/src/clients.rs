@@ -1,0 +1,285 @@
+//! A node's own clients: who listens to a channel, who waits for elements.
+//!
+//! It is no part of the replicated data. Publishing and pushing are entries of the log, which every node applies, so
+//! every node tells its own clients.
+
+use crate::budget::{BYTE_WORK, Budget, VISIT_WORK};
+use crate::{STORE_CLIENTS_BYTES, STORE_OUTPUT_BYTES_MAX, STORE_WORK_BASE, STORE_WORK_SLICE, glob};
+use alloc::boxed::Box;
+use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::vec::Vec;
+use rayos_base::offenders::Offenders;
+
+/// Bytes of a command and of a reply that every client may hold, however many there are.
+pub const SHORT_BYTES: usize = 1024;
+
+/// The integrator's number for a connection; never used twice.
+pub type ClientId = u64;
+
+/// What a session is to be told.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Event<'a> {
+    Message {
+        /// The pattern that matched, if the client asked for one.
+        pattern: Option<&'a [u8]>,
+        channel: &'a [u8],
+        payload: &'a [u8],
+    },
+    /// The client has missed a message, for lack of memory or time, and must be disconnected.
+    Overflow,
+    /// A key that the client waits for has elements.
+    Ready,
+}
+
+impl Event<'_> {
+    /// What it takes of a client's output, about.
+    pub fn bytes(&self) -> usize {
+        match self {
+            Self::Message {
+                pattern,
+                channel,
+                payload,
+            } => 64 + pattern.map_or(0, <[u8]>::len) + channel.len() + payload.len(),
+            Self::Overflow | Self::Ready => 0,
+        }
+    }
+}
+
+struct Message {
+    channel: Box<[u8]>,
+    payload: Box<[u8]>,
+}
+
+counters! {
+    /// What the clients of this node have done.
+    #[derive(Copy)]
+    pub struct Counters: "store" {
+        /// Connections of clients of the store.
+        connections,
+        /// Commands that were executed for the clients of this node.
+        commands,
+        /// Commands that were answered with an error.
+        refused,
+        /// Connections that ended because of what the client sent, or did not fetch.
+        dropped,
+    }
+}
+
+pub struct Clients {
+    pub channels: Subscribers,
+    pub patterns: Subscribers,
+    /// By database and key, in the order in which they came.
+    waiting: BTreeMap<Box<[u8]>, VecDeque<ClientId>>,
+    messages: Vec<Message>,
+    ready: Vec<ClientId>,
+    /// Subscribers that have missed a message.
+    overflowed: BTreeSet<ClientId>,
+    /// The work that each pattern may take for the current entry; set by its first message.
+    pattern_work_max: Option<usize>,
+    /// Units of work that the store has done on this node.
+    pub work: usize,
+    /// Who has sent wrong passwords.
+    pub offenders: Offenders,
+    pub connected: u64,
+    pub counters: Counters,
+    /// Bytes that all connections hold, and may hold.
+    pub memory: usize,
+    pub memory_max: usize,
+}
+
+impl Default for Clients {
+    fn default() -> Self {
+        Self::new(STORE_CLIENTS_BYTES)
+    }
+}
+
+impl Clients {
+    pub fn new(memory_max: usize) -> Self {
+        Self {
+            channels: Subscribers::default(),
+            patterns: Subscribers::default(),
+            waiting: BTreeMap::new(),
+            messages: Vec::new(),
+            ready: Vec::new(),
+            overflowed: BTreeSet::new(),
+            pattern_work_max: None,
+            work: 0,
+            offenders: Offenders::default(),
+            connected: 0,
+            counters: Counters::default(),
+            memory: 0,
+            memory_max,
+        }
+    }
+
+    /// Bytes that connections may hold beside what they hold now.
+    pub const fn room(&self) -> usize {
+        self.memory_max.saturating_sub(self.memory)
+    }
+
+    /// Bytes of replies to an entry. A write cannot be repeated, so these have a reserve above `memory_max`.
+    pub fn write_reply_bytes_max(&self) -> usize {
+        let limit = self.memory_max + self.memory_max / 4;
+        limit.saturating_sub(self.memory).max(SHORT_BYTES)
+    }
+
+    /// The value of `work` at which a loop that begins now has to yield.
+    pub const fn slice_end(&self) -> usize {
+        self.work + STORE_WORK_SLICE
+    }
+
+    /// Hands out what has happened since the last call. Call it after every entry, before the next one.
+    pub fn deliver(&mut self, tell: &mut dyn FnMut(ClientId, Event<'_>)) {
+        for client in core::mem::take(&mut self.ready) {
+            tell(client, Event::Ready);
+        }
+        let mut delivered = BTreeMap::<ClientId, usize>::new();
+        // `publish` has paid for matching the patterns that are left.
+        let paid = Budget::new(usize::MAX);
+        for Message { channel, payload } in &core::mem::take(&mut self.messages) {
+            let direct = self.channels.0.get_mut(channel).map(|topic| (None, topic));
+            let patterns = self.patterns.0.iter_mut();
+            let matching = patterns
+                .filter(|(pattern, _)| glob::is_match(pattern, channel, &paid) == Ok(true))
+                .map(|(pattern, topic)| (Some(&**pattern), topic));
+            for (pattern, topic) in direct.into_iter().chain(matching) {
+                let event = Event::Message {
+                    pattern,
+                    channel,
+                    payload,
+                };
+                // Each round takes memory or ends a subscription, which bounds the fan-out.
+                topic.clients.retain(|&client| {
+                    let bytes = delivered.entry(client).or_default();
+                    *bytes += event.bytes();
+                    let fits = *bytes <= 2 * STORE_OUTPUT_BYTES_MAX
+                        && self.memory + event.bytes() <= self.memory_max;
+                    if fits {
+                        self.memory += event.bytes();
+                        self.work += BYTE_WORK * event.bytes();
+                        tell(client, event);
+                    } else {
+                        self.overflowed.insert(client);
+                    }
+                    fits
+                });
+            }
+        }
+        for client in core::mem::take(&mut self.overflowed) {
+            self.counters.dropped += 1;
+            tell(client, Event::Overflow);
+        }
+        if self.pattern_work_max.take().is_some() {
+            for topic in self.patterns.0.values_mut() {
+                topic.work = 0;
+            }
+        }
+    }
+
+    /// Returns how many clients of this node get it.
+    ///
+    /// Subscriptions differ between nodes, so they must not fail the command. Instead, all patterns get an equal share
+    /// of work for each entry, and the subscribers of a pattern that exceeds it are disconnected.
+    pub fn publish(&mut self, channel: &[u8], payload: &[u8]) -> usize {
+        let share = STORE_WORK_BASE / self.patterns.0.len().max(1);
+        let work_max = *self.pattern_work_max.get_or_insert(share);
+        let mut receivers = self.channels.count(channel);
+        self.patterns.0.retain(|pattern, topic| {
+            let budget = Budget::new(work_max - topic.work);
+            budget.record(VISIT_WORK);
+            let result = glob::is_match(pattern, channel, &budget);
+            topic.work += budget.spent();
+            self.work += budget.spent();
+            match result {
+                Ok(true) => receivers += topic.clients.len(),
+                Ok(false) => {}
+                Err(_) => self.overflowed.extend(&topic.clients),
+            }
+            result.is_ok()
+        });
+        if receivers > 0 {
+            self.messages.push(Message {
+                channel: channel.into(),
+                payload: payload.into(),
+            });
+        }
+        receivers
+    }
+
+    pub fn is_waiting(&self) -> bool {
+        !self.waiting.is_empty()
+    }
+
+    pub fn waiting(&self) -> usize {
+        self.waiting.values().map(VecDeque::len).sum()
+    }
+
+    pub fn wait(&mut self, client: ClientId, database: u8, key: &[u8]) {
+        let waiting = self.waiting.entry(place(database, key)).or_default();
+        waiting.push_back(client);
+    }
+
+    pub fn stop_waiting(&mut self, client: ClientId, database: u8, key: &[u8]) {
+        let place = place(database, key);
+        if let Some(waiting) = self.waiting.get_mut(&place) {
+            waiting.retain(|other| *other != client);
+            if waiting.is_empty() {
+                self.waiting.remove(&place);
+            }
+        }
+    }
+
+    /// Wakes as many as there are elements, who has waited longest first.
+    pub fn wake(&mut self, database: u8, key: &[u8], elements: usize) {
+        let place = place(database, key);
+        if let Some(waiting) = self.waiting.get_mut(&place) {
+            self.ready
+                .extend(waiting.drain(..elements.min(waiting.len())));
+            if waiting.is_empty() {
+                self.waiting.remove(&place);
+            }
+        }
+    }
+}
+
+fn place(database: u8, key: &[u8]) -> Box<[u8]> {
+    [&[database], key].concat().into()
+}
+
+/// Who listens to which channels, or patterns of them.
+#[derive(Default)]
+pub struct Subscribers(BTreeMap<Box<[u8]>, Topic>);
+
+#[derive(Default)]
+struct Topic {
+    clients: BTreeSet<ClientId>,
+    /// The work that matching this pattern has taken for the current entry.
+    work: usize,
+}
+
+impl Subscribers {
+    pub fn add(&mut self, name: &[u8], client: ClientId) {
+        self.0
+            .entry(name.into())
+            .or_default()
+            .clients
+            .insert(client);
+    }
+
+    pub fn remove(&mut self, name: &[u8], client: ClientId) {
+        if let Some(Topic { clients, .. }) = self.0.get_mut(name) {
+            clients.remove(&client);
+            if clients.is_empty() {
+                self.0.remove(name);
+            }
+        }
+    }
+
+    pub fn count(&self, name: &[u8]) -> usize {
+        self.0.get(name).map_or(0, |topic| topic.clients.len())
+    }
+
+    pub fn names(&self) -> impl ExactSizeIterator<Item = &[u8]> {
+        self.0.keys().map(|name| &**name)
+    }
+}

@@ -1,0 +1,125 @@
+//! Walking through a table in pieces, and drawing from it by chance.
+
+use super::is;
+use crate::arguments::Arguments;
+use crate::budget::VISIT_WORK;
+use crate::glob;
+use crate::number::integer;
+use crate::refusal::Refusal;
+use crate::resp::Reply;
+use crate::state::Reading;
+use crate::state::table::{Table, Weight};
+use alloc::vec::Vec;
+use rayos_base::prng::Prng;
+
+/// Entries that one call visits at most, whatever `COUNT` says.
+const COUNT_MAX: usize = 10_000;
+
+/// The words behind the key: a cursor and options.
+pub struct Scan<'a> {
+    cursor: u64,
+    count: usize,
+    pattern: &'a [u8],
+    /// `SCAN` only.
+    pub kind: Option<&'a [u8]>,
+}
+
+impl<'a> Scan<'a> {
+    /// Where there is nothing to scan, Redis looks at nothing but the cursor.
+    pub fn parse(
+        mut words: Arguments<'a>,
+        is_empty: bool,
+        has_kind: bool,
+    ) -> Result<Self, Refusal> {
+        let cursor = core::str::from_utf8(words.next().unwrap_or_default());
+        let cursor = cursor.ok().and_then(|cursor| cursor.parse().ok());
+        let mut scan = Self {
+            cursor: cursor.ok_or(Refusal::Other("ERR invalid cursor"))?,
+            count: 10,
+            pattern: b"*",
+            kind: None,
+        };
+        while let Some(option) = words.next().filter(|_| !is_empty) {
+            let value = words.next().ok_or(Refusal::Syntax)?;
+            if is(option, "count") {
+                let count = usize::try_from(integer(value)?).ok();
+                let count = count.filter(|count| *count > 0).ok_or(Refusal::Syntax)?;
+                scan.count = count.min(COUNT_MAX);
+            } else if is(option, "match") {
+                glob::check(value)?;
+                scan.pattern = value;
+            } else if is(option, "type") && has_kind {
+                scan.kind = Some(value);
+            } else {
+                return Err(Refusal::Syntax);
+            }
+        }
+        Ok(scan)
+    }
+
+    /// Replies with the next cursor and what `write` writes of each entry: it returns the number of elements.
+    pub fn run<V: Weight>(
+        &self,
+        from: &Reading<'_>,
+        table: Option<&Table<V>>,
+        reply: &mut Reply<'_>,
+        mut write: impl FnMut(&[u8], &V, &mut Reply<'_>) -> usize,
+    ) -> Result<(), Refusal> {
+        let (mut visited, mut found) = (Vec::new(), Vec::new());
+        let next = table.map_or(0, |table| {
+            table.scan(self.cursor, self.count, &mut |name, value| {
+                visited.push((name, value))
+            })
+        });
+        from.budget.record(VISIT_WORK * visited.len());
+        for (name, value) in visited {
+            if glob::is_match(self.pattern, name, from.budget)? {
+                found.push((name, value));
+            }
+        }
+        reply.array(2);
+        reply.bulk_text(&next);
+        reply.array_of(|reply| {
+            found
+                .iter()
+                .map(|(name, value)| write(name, value, reply))
+                .sum()
+        });
+        Ok(())
+    }
+}
+
+/// How many entries `HRANDFIELD` and its like are asked for; a negative number allows the same one twice.
+pub fn draw<V: Weight>(
+    table: Option<&Table<V>>,
+    count: i64,
+    from: &Reading<'_>,
+    reply: &mut Reply<'_>,
+    begin: impl FnOnce(&mut Reply<'_>, usize),
+    mut write: impl FnMut(&[u8], &V, &mut Reply<'_>),
+) -> Result<(), Refusal> {
+    let mut prng = Prng::new(from.seed);
+    let Some(table) = table else {
+        reply.array(0);
+        return Ok(());
+    };
+    let wanted = usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX);
+    if count >= 0 {
+        begin(reply, wanted.min(table.len()));
+        table
+            .sample(wanted, &mut prng)
+            .for_each(|(name, value)| write(name, value, reply));
+        return Ok(());
+    }
+    if wanted > COUNT_MAX {
+        return Err(Refusal::Other("ERR value is out of range"));
+    }
+    from.budget.charge(wanted * table.pick_work())?;
+    begin(reply, wanted);
+    for _ in 0..wanted {
+        if let Some((name, value)) = table.pick(&mut prng) {
+            write(name, value, reply);
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,356 @@
+//! An entry of the replicated log: commands, their time and their chance.
+//!
+//! ```text
+//! version, flags, database, 0      4 bytes
+//! time in ms since 1970            8      these three are the leader's (`stamp`)
+//! seed of what is random           8
+//! bytes that the data may take     8
+//! watched keys, then commands      each: number of words, bytes, words behind their lengths
+//! ```
+
+use crate::STORE_ENTRY_BYTES_MAX;
+use crate::arguments::{Arguments, push_word};
+use crate::parts::{Owner, Part};
+use crate::resp::Protocol;
+use crate::sharding::{is_global, keys_of};
+use crate::state::system::SystemRequest;
+use alloc::vec::Vec;
+use core::fmt;
+
+/// Raise it when a command is added or changes its behaviour. A node that does not know the version of an entry stops
+/// there, instead of deriving another state than the others.
+const VERSION: u8 = 5;
+/// Of entries with nothing newer, so that older nodes can go on.
+const FIRST_VERSION: u8 = 1;
+pub(crate) const HEADER_BYTES: usize = 28;
+const STAMP: core::ops::Range<usize> = 4..HEADER_BYTES;
+
+const RESP3: u8 = 1;
+const TRANSACTION: u8 = 2;
+/// A part of a longer entry (`parts.rs`), and the last one of it.
+pub(crate) const PART: u8 = 4;
+pub(crate) const PART_END: u8 = 8;
+/// Not commands, but an operation of a shard; since version 4.
+const OPERATION: u8 = 16;
+/// Not commands, but a `SystemRequest`.
+const SYSTEM: u8 = 128;
+/// The first version with the system keyspace. No draft may be older, or it could reach keys that are not migrated yet.
+pub(crate) const SYSTEM_VERSION: u8 = 5;
+/// The first of the client IDs that the kernel's own requests have.
+pub const FIRST_SYSTEM_CLIENT: u64 = 1 << 62;
+
+/// Is it a system entry, or a part of one?
+pub fn is_system(entry: &[u8]) -> bool {
+    match parse_part(entry) {
+        Ok((_, Some(part))) => part.owner.1 >= FIRST_SYSTEM_CLIENT,
+        _ => entry.get(1) == Some(&SYSTEM),
+    }
+}
+
+pub(crate) const fn operation_header() -> [u8; HEADER_BYTES] {
+    let mut header = header(OPERATION, 0);
+    header[0] = 4;
+    header
+}
+
+pub fn is_operation(entry: &[u8]) -> bool {
+    entry.get(1) == Some(&OPERATION)
+}
+
+pub(crate) const fn header(flags: u8, database: u8) -> [u8; HEADER_BYTES] {
+    let mut header = [0; HEADER_BYTES];
+    (header[0], header[1], header[2]) = (FIRST_VERSION, flags, database);
+    header
+}
+
+/// The stamp of an entry, and the part that it is, if it is one.
+pub(crate) fn parse_part(bytes: &[u8]) -> Result<(Stamp, Option<Part<'_>>), BadEntry> {
+    let (&[version, flags, ..], _) = bytes
+        .split_first_chunk::<HEADER_BYTES>()
+        .ok_or(BadEntry::Malformed)?;
+    if version > VERSION {
+        return Err(BadEntry::Version(version));
+    }
+    let is_part = flags & PART != 0;
+    let part = is_part.then(|| Part::parse(&bytes[HEADER_BYTES..], flags & PART_END != 0));
+    Ok((Stamp::read(&bytes[STAMP]), part.transpose()?))
+}
+
+/// What the leader adds when it puts an entry into the log, so that all nodes decide the same.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Stamp {
+    /// The store's clock, in milliseconds since 1970.
+    pub now_ms: u64,
+    /// Fresh for each entry; decides what `SPOP` and its like choose.
+    pub seed: u64,
+    /// Bytes that the data may take: the least that any node has for it.
+    pub quota: u64,
+}
+
+impl Stamp {
+    fn read(bytes: &[u8]) -> Self {
+        let mut numbers = bytes.chunks_exact(8).map(|bytes| {
+            let bytes = bytes.iter().rev();
+            bytes.fold(0, |sum, &byte| sum << 8 | u64::from(byte))
+        });
+        let mut next = || numbers.next().unwrap_or_default();
+        Self {
+            now_ms: next(),
+            seed: next(),
+            quota: next(),
+        }
+    }
+}
+
+/// Why an entry cannot be applied. The node must not go on: it would differ from the others.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum BadEntry {
+    /// Written by a newer version of RayOS, which this node needs, too.
+    Version(u8),
+    Malformed,
+}
+
+impl fmt::Display for BadEntry {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Version(version) => {
+                write!(f, "the entry has version {version}; update this node")
+            }
+            Self::Malformed => f.write_str("the entry is malformed"),
+        }
+    }
+}
+
+/// Sets the leader's part of an entry.
+pub fn stamp(entry: &mut [u8], stamp: Stamp) -> Result<(), BadEntry> {
+    let place = entry.get_mut(STAMP).ok_or(BadEntry::Malformed)?;
+    let numbers = [stamp.now_ms, stamp.seed, stamp.quota];
+    for (place, number) in place.chunks_exact_mut(8).zip(numbers) {
+        place.copy_from_slice(&number.to_le_bytes());
+    }
+    Ok(())
+}
+
+/// An entry without commands, which only deletes expired keys (`State::next_expiry`).
+pub fn expire() -> Vec<u8> {
+    Draft::new(Protocol::Resp2, 0).bytes
+}
+
+/// An entry as a node reads it.
+pub struct Entry<'a> {
+    pub version: u8,
+    pub protocol: Protocol,
+    pub is_transaction: bool,
+    pub is_system: bool,
+    pub database: u8,
+    pub stamp: Stamp,
+    /// Pairs of a key and what `watched_version` reads.
+    pub watched: Arguments<'a>,
+    /// The commands, one behind the other.
+    pub commands: Commands<'a>,
+}
+
+impl<'a> Entry<'a> {
+    /// The watched keys and those of the commands.
+    pub fn keys(&self) -> impl Iterator<Item = &'a [u8]> + use<'a> {
+        self.watched
+            .step_by(2)
+            .chain(self.commands.flat_map(keys_of))
+    }
+
+    pub(crate) fn system_request(&self) -> Result<SystemRequest, BadEntry> {
+        let words = self.commands.into_iter().next().unwrap_or_default();
+        postcard::from_bytes(words.at(1)).map_err(|_| BadEntry::Malformed)
+    }
+
+    /// Does a command use all keys?
+    pub fn is_global(&self) -> bool {
+        self.commands.into_iter().any(is_global)
+    }
+
+    pub fn parse(bytes: &'a [u8]) -> Result<Self, BadEntry> {
+        let (&[version, flags, database, _], _) =
+            bytes.split_first_chunk().ok_or(BadEntry::Malformed)?;
+        if version > VERSION {
+            return Err(BadEntry::Version(version));
+        }
+        let (header, mut rest) = bytes
+            .split_at_checked(HEADER_BYTES)
+            .ok_or(BadEntry::Malformed)?;
+        let watched = Arguments::take(&mut rest).ok_or(BadEntry::Malformed)?;
+        if usize::from(database) >= crate::STORE_DATABASES || !Commands(rest).are_whole() {
+            return Err(BadEntry::Malformed);
+        }
+        Ok(Self {
+            version,
+            protocol: if flags & RESP3 == 0 {
+                Protocol::Resp2
+            } else {
+                Protocol::Resp3
+            },
+            is_transaction: flags & TRANSACTION != 0,
+            is_system: flags & SYSTEM != 0,
+            database,
+            stamp: Stamp::read(&header[STAMP]),
+            watched,
+            commands: Commands(rest),
+        })
+    }
+}
+
+/// Commands, one behind the other.
+#[derive(Clone, Copy)]
+pub struct Commands<'a>(&'a [u8]);
+
+impl Commands<'_> {
+    fn are_whole(mut self) -> bool {
+        while self.next().is_some() {}
+        self.0.is_empty()
+    }
+}
+
+impl<'a> Iterator for Commands<'a> {
+    type Item = Arguments<'a>;
+
+    fn next(&mut self) -> Option<Arguments<'a>> {
+        Arguments::take(&mut self.0)
+    }
+}
+
+/// Database and version of a watched key, as they stand behind it.
+pub fn watched_version(word: &[u8]) -> Option<(u8, u64)> {
+    let (&database, version) = word.split_first()?;
+    Some((database, u64::from_le_bytes(version.try_into().ok()?)))
+}
+
+/// An entry that a session is writing.
+pub struct Draft {
+    bytes: Vec<u8>,
+    /// Where the commands begin.
+    start: usize,
+    commands: usize,
+    /// Of one that is too long for the log: the part under way, and how many bytes were sent before it.
+    part: Vec<u8>,
+    sent: usize,
+}
+
+impl Draft {
+    pub fn new(protocol: Protocol, database: u8) -> Self {
+        Self::with(protocol, 0, database, &[])
+    }
+
+    /// One whose commands are executed together, if none of the watched keys has changed.
+    pub fn transaction(protocol: Protocol, database: u8, watched: &[WatchedKey]) -> Self {
+        Self::with(protocol, TRANSACTION, database, watched)
+    }
+
+    /// The request is framed as a command without a name, so it has no keys that a shard could lock or move.
+    pub fn system(request: &SystemRequest) -> Self {
+        let mut draft = Self::with(Protocol::Resp2, SYSTEM, 0, &[]);
+        // Writing to a vector does not fail.
+        draft.push_words(&[b"", &postcard::to_allocvec(request).unwrap_or_default()]);
+        draft
+    }
+
+    fn with(protocol: Protocol, flags: u8, database: u8, watched: &[WatchedKey]) -> Self {
+        let flags = flags
+            | if protocol == Protocol::Resp3 {
+                RESP3
+            } else {
+                0
+            };
+        let mut bytes = header(flags, database).to_vec();
+        bytes[0] = VERSION;
+        let mut words = Vec::new();
+        for watched in watched {
+            push_word(&mut words, &watched.key);
+            let mut version = [watched.database; 9];
+            version[1..].copy_from_slice(&watched.version.to_le_bytes());
+            push_word(&mut words, &version);
+        }
+        Arguments::new(2 * watched.len(), &words).write_to(&mut bytes);
+        Self {
+            start: bytes.len(),
+            bytes,
+            commands: 0,
+            part: Vec::new(),
+            sent: 0,
+        }
+    }
+
+    /// Adds a command if the entry then has at most `bytes_max`, or if it is the first; says whether it was added.
+    pub fn push(&mut self, words: Arguments<'_>, bytes_max: usize) -> bool {
+        let has_room = self.is_empty() || self.bytes.len() + words.size() <= bytes_max;
+        if has_room {
+            words.write_to(&mut self.bytes);
+            self.commands += 1;
+        }
+        has_room
+    }
+
+    pub fn push_words(&mut self, words: &[&[u8]]) {
+        let mut bytes = Vec::new();
+        words.iter().for_each(|word| push_word(&mut bytes, word));
+        self.push(Arguments::new(words.len(), &bytes), usize::MAX);
+    }
+
+    /// Goes back to the first part.
+    pub const fn rewind(&mut self) {
+        self.sent = 0;
+    }
+
+    /// What is to be written to the log next: the entry, or a part of it.
+    pub fn next_part(&mut self, owner: Owner) -> &[u8] {
+        if self.bytes.len() <= STORE_ENTRY_BYTES_MAX {
+            return &self.bytes;
+        }
+        self.part.clear();
+        Part::of(&self.bytes, self.sent, owner).write_to(&mut self.part);
+        &self.part
+    }
+
+    /// Goes on to the next part; says whether there is one.
+    pub fn advance(&mut self) -> bool {
+        if self.bytes.len() <= STORE_ENTRY_BYTES_MAX {
+            return false;
+        }
+        let part = Part::of(&self.bytes, self.sent, Owner::default());
+        self.sent += part.len();
+        !part.is_last
+    }
+
+    pub fn bytes(&self) -> &[u8] {
+        &self.bytes
+    }
+
+    pub const fn allocated_bytes(&self) -> usize {
+        self.bytes.capacity() + self.part.capacity()
+    }
+
+    pub const fn len(&self) -> usize {
+        self.commands
+    }
+
+    pub const fn is_empty(&self) -> bool {
+        self.commands == 0
+    }
+
+    pub fn commands(&self) -> Commands<'_> {
+        Commands(self.bytes.get(self.start..).unwrap_or_default())
+    }
+
+    /// Removes the first `count` commands, which were executed.
+    pub fn remove_first(&mut self, count: usize) {
+        let done: usize = self.commands().take(count).map(Arguments::size).sum();
+        self.bytes.drain(self.start..self.start + done);
+        self.commands -= count.min(self.commands);
+    }
+}
+
+/// A key that must not have changed when a transaction is executed.
+pub struct WatchedKey {
+    pub key: alloc::boxed::Box<[u8]>,
+    pub database: u8,
+    /// As `State::version` had it; 0 for no key.
+    pub version: u64,
+}

@@ -1,0 +1,101 @@
+//! Patterns of `KEYS`, `SCAN` and `PSUBSCRIBE`.
+//!
+//! `*`, `?`, `[a-z]`, `[^a]`, and `\x` for x itself.
+
+use crate::budget::{Budget, VISIT_WORK};
+use crate::refusal::Refusal;
+use alloc::vec::Vec;
+
+/// Of a pattern and of a channel; with longer ones, a client could keep a node busy.
+pub const PATTERN_BYTES_MAX: usize = 256;
+
+pub const fn check(pattern: &[u8]) -> Result<(), Refusal> {
+    if pattern.len() > PATTERN_BYTES_MAX {
+        return Err(Refusal::Other(
+            "ERR patterns and names of channels have at most 256 bytes",
+        ));
+    }
+    Ok(())
+}
+
+/// Work for each byte of the pattern that is compared.
+const STEP_WORK: usize = 4;
+
+/// Takes up to the product of both lengths in steps, and charges each of them.
+pub fn is_match(mut pattern: &[u8], mut text: &[u8], budget: &Budget) -> Result<bool, Refusal> {
+    // Behind the last star, and the rest of the text that was tried with it.
+    let mut retry = None;
+    loop {
+        budget.charge(STEP_WORK)?;
+        if let Some(behind) = pattern.strip_prefix(b"*") {
+            if behind.is_empty() {
+                return Ok(true);
+            }
+            pattern = behind;
+            retry = Some((behind, text));
+            continue;
+        }
+        let Some((&byte, rest)) = text.split_first() else {
+            return Ok(pattern.is_empty());
+        };
+        if let Some(behind) = match_one(pattern, byte, budget) {
+            (pattern, text) = (behind, rest);
+            continue;
+        }
+        let Some((behind, [_, later @ ..])) = retry else {
+            return Ok(false);
+        };
+        (pattern, text) = (behind, later);
+        retry = Some((behind, later));
+    }
+}
+
+/// What follows the first element of the pattern, if `byte` matches that.
+fn match_one<'a>(pattern: &'a [u8], byte: u8, budget: &Budget) -> Option<&'a [u8]> {
+    let (is_match, behind) = match pattern {
+        [b'?', behind @ ..] => (true, behind),
+        [b'[', class @ ..] => {
+            let (is_match, behind) = match_class(class, byte);
+            budget.record(STEP_WORK * (class.len() - behind.len()));
+            (is_match, behind)
+        }
+        [b'\\', literal, behind @ ..] | [literal, behind @ ..] => (*literal == byte, behind),
+        [] => return None,
+    };
+    is_match.then_some(behind)
+}
+
+/// Returns the names that match.
+pub fn filter<'a>(
+    pattern: &[u8],
+    names: impl Iterator<Item = &'a [u8]>,
+    budget: &Budget,
+) -> Result<Vec<&'a [u8]>, Refusal> {
+    check(pattern)?;
+    let mut matching = Vec::new();
+    for name in names {
+        budget.charge(VISIT_WORK)?;
+        matching.extend(is_match(pattern, name, budget)?.then_some(name));
+    }
+    Ok(matching)
+}
+
+/// Like Redis, a class without its end reaches to the end of the pattern.
+fn match_class(class: &[u8], byte: u8) -> (bool, &[u8]) {
+    let (is_negated, mut rest) = match class {
+        [b'^', rest @ ..] => (true, rest),
+        rest => (false, rest),
+    };
+    let mut is_in = false;
+    loop {
+        let (low, high);
+        (low, high, rest) = match rest {
+            [b'\\', literal, rest @ ..] => (*literal, *literal, rest),
+            [b']', rest @ ..] => return (is_in != is_negated, rest),
+            [from, b'-', to, rest @ ..] => (*from.min(to), *from.max(to), rest),
+            [literal, rest @ ..] => (*literal, *literal, rest),
+            [] => return (is_in != is_negated, rest),
+        };
+        is_in |= (low..=high).contains(&byte);
+    }
+}

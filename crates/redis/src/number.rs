@@ -1,0 +1,62 @@
+//! Numbers as Redis reads and writes them.
+
+use crate::refusal::Refusal;
+use core::fmt;
+
+/// A whole number in the only way to write it: no plus, no leading zeros, no spaces.
+pub fn integer(word: &[u8]) -> Result<i64, Refusal> {
+    let digits = word.strip_prefix(b"-").unwrap_or(word);
+    let is_canonical = match digits {
+        [b'0'] => digits.len() == word.len(),
+        // The word may be a stored string of any length.
+        [first, ..] => digits.len() < 20 && (b'1'..=b'9').contains(first),
+        [] => false,
+    };
+    let text = is_canonical
+        .then(|| core::str::from_utf8(word).ok())
+        .flatten();
+    text.and_then(|text| text.parse().ok())
+        .ok_or(Refusal::NotInteger)
+}
+
+pub fn float(word: &[u8]) -> Result<f64, Refusal> {
+    core::str::from_utf8(word)
+        .ok()
+        .and_then(|text| text.parse().ok())
+        .filter(|number: &f64| !number.is_nan())
+        .ok_or(Refusal::NotFloat)
+}
+
+/// The shortest text that reads as the same number.
+pub struct Shortest(pub f64);
+
+impl fmt::Display for Shortest {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let number = self.0;
+        let size = number.abs();
+        if number == 0.0 {
+            f.write_str(if number.is_sign_negative() { "-0" } else { "0" })
+        } else if size < 1e-6 {
+            write!(f, "{number:e}")
+        } else if (1e21..f64::INFINITY).contains(&size) {
+            // Rust writes no plus in front of the exponent.
+            let mut text = rayos_base::fixed::Text::<32>::new();
+            let _ = fmt::Write::write_fmt(&mut text, format_args!("{number:e}"));
+            let (digits, exponent) = text.as_str().split_once('e').unwrap_or_default();
+            write!(f, "{digits}e+{exponent}")
+        } else {
+            write!(f, "{number}")
+        }
+    }
+}
+
+/// The places of a string, list or sorted set between two indexes, both inclusive; negative ones count from the end.
+pub fn span(first: i64, last: i64, length: usize) -> core::ops::Range<usize> {
+    let place = |index: i64| match index {
+        0.. => index,
+        _ => index.saturating_add(length as i64),
+    };
+    let start = place(first).max(0) as usize;
+    let end = place(last).saturating_add(1).clamp(0, length as i64) as usize;
+    if start < end { start..end } else { 0..0 }
+}

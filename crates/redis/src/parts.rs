@@ -1,0 +1,116 @@
+//! Entries that are longer than one of the log may be: they travel in parts.
+//!
+//! Behind the header of an entry: node (4 bytes), client (8), offset (4), then bytes of the long entry.
+
+use crate::entry::{BadEntry, FIRST_SYSTEM_CLIENT, HEADER_BYTES, PART, PART_END, header};
+use crate::{STORE_ENTRY_BYTES_MAX, STORE_PARTS_BYTES_MAX};
+use alloc::vec::Vec;
+
+const PLACE_BYTES: usize = 16;
+const PART_BYTES_MAX: usize = STORE_ENTRY_BYTES_MAX - HEADER_BYTES - PLACE_BYTES;
+
+/// Node and client whose entry it is; a client sends one at a time.
+pub type Owner = (u32, u64);
+
+#[derive(Clone, Copy)]
+pub struct Part<'a> {
+    pub owner: Owner,
+    offset: usize,
+    pub is_last: bool,
+    bytes: &'a [u8],
+}
+
+impl<'a> Part<'a> {
+    /// The part of an entry at `offset`.
+    pub fn of(entry: &'a [u8], offset: usize, owner: Owner) -> Self {
+        let rest = entry.get(offset..).unwrap_or_default();
+        Self {
+            owner,
+            offset,
+            is_last: rest.len() <= PART_BYTES_MAX,
+            bytes: &rest[..rest.len().min(PART_BYTES_MAX)],
+        }
+    }
+
+    pub const fn len(&self) -> usize {
+        self.bytes.len()
+    }
+
+    /// Do the parts before this one exceed what `Parts` keeps, even without other clients?
+    pub fn exceeds(&self, quota: u64) -> bool {
+        self.offset > bytes_max(quota)
+    }
+
+    pub fn write_to(&self, out: &mut Vec<u8>) {
+        out.extend_from_slice(&header(PART | if self.is_last { PART_END } else { 0 }, 0));
+        out.extend_from_slice(&self.owner.0.to_le_bytes());
+        out.extend_from_slice(&self.owner.1.to_le_bytes());
+        out.extend_from_slice(&(self.offset as u32).to_le_bytes());
+        out.extend_from_slice(self.bytes);
+    }
+
+    /// Reads what follows the header.
+    pub fn parse(rest: &'a [u8], is_last: bool) -> Result<Self, BadEntry> {
+        let (node, rest) = rest.split_first_chunk().ok_or(BadEntry::Malformed)?;
+        let (client, rest) = rest.split_first_chunk().ok_or(BadEntry::Malformed)?;
+        let (offset, bytes) = rest.split_first_chunk().ok_or(BadEntry::Malformed)?;
+        Ok(Self {
+            owner: (u32::from_le_bytes(*node), u64::from_le_bytes(*client)),
+            offset: u32::from_le_bytes(*offset) as usize,
+            is_last,
+            bytes,
+        })
+    }
+}
+
+/// Long entries whose end has not come. It is a part of the replicated data.
+#[derive(Default)]
+pub struct Parts {
+    /// The oldest first.
+    pub incomplete: Vec<(Owner, Vec<u8>)>,
+}
+
+impl Parts {
+    pub fn bytes(&self) -> usize {
+        self.incomplete.iter().map(|(_, bytes)| bytes.len()).sum()
+    }
+
+    /// Adds a part and returns the whole entry behind the last one; `None` if earlier parts are missing. All parts
+    /// together may take a quarter of the data's `quota`.
+    pub fn add(&mut self, part: Part<'_>, quota: u64) -> Option<Vec<u8>> {
+        let place = self
+            .incomplete
+            .iter()
+            .position(|(owner, _)| *owner == part.owner);
+        let mut entry = place.map_or_else(Vec::new, |place| self.incomplete.remove(place).1);
+        if part.offset == 0 {
+            entry.clear();
+        }
+        if part.offset != entry.len() {
+            return None;
+        }
+        entry.extend_from_slice(part.bytes);
+        if part.is_last {
+            return Some(entry);
+        }
+        self.incomplete.push((part.owner, entry));
+        // Clients that went away leave parts behind; the oldest make room.
+        while self.bytes() > bytes_max(quota) {
+            // Clients must not displace the kernel's latest entry.
+            let spared = self
+                .incomplete
+                .iter()
+                .rposition(|(owner, _)| owner.1 >= FIRST_SYSTEM_CLIENT);
+            let Some(oldest) = (0..self.incomplete.len()).find(|index| Some(*index) != spared)
+            else {
+                break;
+            };
+            self.incomplete.remove(oldest);
+        }
+        None
+    }
+}
+
+fn bytes_max(quota: u64) -> usize {
+    STORE_PARTS_BYTES_MAX.min((quota / 4) as usize)
+}

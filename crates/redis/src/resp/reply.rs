@@ -1,0 +1,295 @@
+//! Writes replies, for clients of either protocol.
+
+use super::Protocol;
+use crate::number::Shortest;
+use crate::refusal::Refusal;
+use crate::{STORE_OUTPUT_BYTES_MAX, STORE_REPLY_BYTES_MAX};
+use alloc::vec::Vec;
+use core::fmt;
+
+/// What each element counts beside its bytes.
+const ELEMENT_WEIGHT: usize = 8;
+
+/// A reply of this size is never dropped: the error would be no shorter.
+const SHORT_BYTES: usize = 80;
+
+/// Where a command's reply begins.
+#[derive(Clone, Copy)]
+pub struct Mark {
+    weight: usize,
+}
+
+pub struct Reply<'a> {
+    /// `None` on nodes that apply a command for a client of another one.
+    out: Option<&'a mut Vec<u8>>,
+    protocol: Protocol,
+    /// The size of what was written, which is the same on all nodes, whether they write it or not.
+    weight: usize,
+    /// The weight from which on nothing more is written.
+    limit: usize,
+    /// The weight that the reply to one command may have.
+    bytes_max: usize,
+    /// The length that `out` may reach. It depends on the node, so it must not affect `weight`.
+    buffer_max: usize,
+    /// Where the current command's reply begins in `out`, and whether it has exceeded `buffer_max`.
+    start: usize,
+    is_dropped: bool,
+}
+
+impl<'a> Reply<'a> {
+    pub const fn new(protocol: Protocol, out: Option<&'a mut Vec<u8>>) -> Self {
+        Self {
+            out,
+            protocol,
+            weight: 0,
+            limit: STORE_REPLY_BYTES_MAX,
+            bytes_max: STORE_REPLY_BYTES_MAX,
+            buffer_max: usize::MAX,
+            start: 0,
+            is_dropped: false,
+        }
+    }
+
+    /// Only for reads: what a write answers must not depend on the node.
+    pub const fn up_to(self, bytes_max: usize) -> Self {
+        Self { bytes_max, ..self }
+    }
+
+    /// Replaces replies by an error once `bytes` have been written. Their commands are still executed.
+    pub fn with_buffer_limit(mut self, bytes: usize) -> Self {
+        self.buffer_max = self.out.as_ref().map_or(0, |out| out.len()) + bytes;
+        self
+    }
+
+    pub const fn weight_since(&self, mark: Mark) -> usize {
+        self.weight - mark.weight
+    }
+
+    pub const fn weight(&self) -> usize {
+        self.weight
+    }
+
+    /// Counts the time that a command takes as if it were a part of the reply: either is a reason to go on later.
+    pub const fn charge(&mut self, elements: usize) {
+        self.weight = self
+            .weight
+            .saturating_add(elements.saturating_mul(ELEMENT_WEIGHT));
+    }
+
+    /// Begins the reply to the next command.
+    pub fn begin(&mut self) -> Mark {
+        self.limit = self.weight + self.bytes_max;
+        self.start = self.out.as_ref().map_or(0, |out| out.len());
+        Mark {
+            weight: self.weight,
+        }
+    }
+
+    /// Ends it: what was refused or has become too long is replaced by an error.
+    pub fn end(&mut self, mark: Mark, result: Result<(), Refusal>) -> Result<(), Refusal> {
+        let result = match self.weight > self.limit {
+            true if self.bytes_max < STORE_REPLY_BYTES_MAX => result.and(Err(Refusal::NoRoom)),
+            true => result.and(Err(Refusal::LongReply)),
+            false => result,
+        };
+        let dropped = core::mem::take(&mut self.is_dropped).then_some(Refusal::ReplyDropped);
+        if let Some(refusal) = result.err().or(dropped) {
+            if let Some(out) = &mut self.out {
+                out.truncate(self.start);
+            }
+            let mut error = Reply::new(self.protocol, self.out.as_deref_mut());
+            error.error(&refusal);
+            if result.is_err() {
+                self.weight = mark.weight + error.weight;
+            }
+        }
+        result
+    }
+
+    /// Appends a command's whole reply, which a shard has encoded.
+    pub fn forward(&mut self, reply: &[u8]) {
+        let mark = self.begin();
+        self.append(&[reply]);
+        // It has no weight, so it cannot be refused.
+        let _ = self.end(mark, Ok(()));
+    }
+
+    pub fn ok(&mut self) {
+        self.status("OK");
+    }
+
+    pub fn status(&mut self, text: &str) {
+        self.write(&[b"+", text.as_bytes(), b"\r\n"]);
+    }
+
+    /// `text` begins with a code, such as `ERR`, and has no line breaks.
+    pub fn error(&mut self, text: &dyn fmt::Display) {
+        self.write(&[b"-"]);
+        self.text(text);
+        self.write(&[b"\r\n"]);
+    }
+
+    pub fn integer(&mut self, number: i64) {
+        self.header(b':', number);
+    }
+
+    pub fn count(&mut self, number: usize) {
+        self.header(b':', number as i64);
+    }
+
+    pub fn truth(&mut self, is_true: bool) {
+        self.header(b':', is_true.into());
+    }
+
+    pub fn bulk(&mut self, bytes: &[u8]) {
+        self.header(b'$', bytes.len() as i64);
+        self.write(&[bytes, b"\r\n"]);
+    }
+
+    pub fn bulk_text(&mut self, text: &dyn fmt::Display) {
+        self.bulk(alloc::format!("{text}").as_bytes());
+    }
+
+    pub fn bulk_or_null(&mut self, bytes: Option<&[u8]>) {
+        match bytes {
+            Some(bytes) => self.bulk(bytes),
+            None => self.null(),
+        }
+    }
+
+    pub fn null(&mut self) {
+        self.nothing(b"$-1\r\n");
+    }
+
+    pub fn null_array(&mut self) {
+        self.nothing(b"*-1\r\n");
+    }
+
+    fn nothing(&mut self, in_resp2: &[u8]) {
+        self.write(&[match self.protocol {
+            Protocol::Resp2 => in_resp2,
+            Protocol::Resp3 => b"_\r\n",
+        }]);
+    }
+
+    pub fn double(&mut self, number: f64) {
+        match self.protocol {
+            Protocol::Resp2 => self.bulk_text(&Shortest(number)),
+            Protocol::Resp3 => {
+                self.write(&[b","]);
+                self.text(&Shortest(number));
+                self.write(&[b"\r\n"]);
+            }
+        }
+    }
+
+    pub fn array(&mut self, elements: usize) {
+        self.header(b'*', elements as i64);
+    }
+
+    pub fn set(&mut self, elements: usize) {
+        let kind = self.or_array(b'~');
+        self.header(kind, elements as i64);
+    }
+
+    /// Twice as many elements follow.
+    pub fn map(&mut self, pairs: usize) {
+        match self.protocol {
+            Protocol::Resp2 => self.array(2 * pairs),
+            Protocol::Resp3 => self.header(b'%', pairs as i64),
+        }
+    }
+
+    /// Elements of a message that no command has asked for.
+    pub fn push(&mut self, elements: usize) {
+        let kind = self.or_array(b'>');
+        self.header(kind, elements as i64);
+    }
+
+    /// Pairs that are arrays in RESP3, and stand one behind the other in RESP2.
+    pub fn pairs(&mut self, pairs: usize) {
+        self.array(if self.protocol == Protocol::Resp3 {
+            pairs
+        } else {
+            2 * pairs
+        });
+    }
+
+    /// Begins one of them.
+    pub fn pair(&mut self) {
+        if self.protocol == Protocol::Resp3 {
+            self.array(2);
+        }
+    }
+
+    /// An array whose length is known only when `write` has written its elements.
+    pub fn array_of(&mut self, write: impl FnOnce(&mut Self) -> usize) {
+        let start = self.out.as_ref().map_or(0, |out| out.len());
+        let elements = write(self);
+        let end = self.out.as_ref().map_or(0, |out| out.len());
+        self.array(elements);
+        if let Some(out) = &mut self.out {
+            // The header was written behind its elements.
+            let header = out.len() - end;
+            out[start..].rotate_right(header);
+        }
+    }
+
+    const fn or_array(&self, kind: u8) -> u8 {
+        match self.protocol {
+            Protocol::Resp2 => b'*',
+            Protocol::Resp3 => kind,
+        }
+    }
+
+    fn header(&mut self, kind: u8, number: i64) {
+        let mut digits = [0; 20];
+        let mut start = digits.len();
+        let mut rest = number.unsigned_abs();
+        while start == digits.len() || rest > 0 {
+            start -= 1;
+            digits[start] = b'0' + (rest % 10) as u8;
+            rest /= 10;
+        }
+        let sign: &[u8] = if number < 0 { b"-" } else { b"" };
+        self.weight += ELEMENT_WEIGHT;
+        // The digits of a count may differ between nodes (`PUBLISH`), so they have no weight.
+        self.append(&[&[kind], sign, &digits[start..], b"\r\n"]);
+    }
+
+    fn text(&mut self, text: &dyn fmt::Display) {
+        let _ = fmt::Write::write_fmt(&mut Texts(self), format_args!("{text}"));
+    }
+
+    fn write(&mut self, parts: &[&[u8]]) {
+        self.weight += parts.iter().map(|part| part.len()).sum::<usize>();
+        self.append(parts);
+    }
+
+    fn append(&mut self, parts: &[&[u8]]) {
+        let Some(out) = self.out.as_mut().filter(|_| self.weight <= self.limit) else {
+            return;
+        };
+        let bytes: usize = parts.iter().map(|part| part.len()).sum();
+        let length = out.len() + bytes;
+        self.is_dropped |= length > self.buffer_max.max(self.start + SHORT_BYTES);
+        if self.is_dropped {
+            return;
+        }
+        // Doubling a large buffer would take far more than the limit.
+        if length > out.capacity().max(STORE_OUTPUT_BYTES_MAX) {
+            out.reserve_exact(bytes + length / 4);
+        }
+        parts.iter().for_each(|part| out.extend_from_slice(part));
+    }
+}
+
+/// Lets `write!` append to a reply.
+struct Texts<'r, 'a>(&'r mut Reply<'a>);
+
+impl fmt::Write for Texts<'_, '_> {
+    fn write_str(&mut self, text: &str) -> fmt::Result {
+        self.0.write(&[text.as_bytes()]);
+        Ok(())
+    }
+}

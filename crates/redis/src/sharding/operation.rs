@@ -1,0 +1,161 @@
+//! What a shard can be asked, and what it answers.
+//!
+//! An operation is the header of an entry, followed by `postcard`. It is stored in logs: add variants at the end.
+
+use super::{Directory, ShardId, Transfer};
+use crate::entry::{self, BadEntry, HEADER_BYTES};
+use alloc::vec::Vec;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+/// Bytes that are serialized at once instead of one by one.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Blob(pub Vec<u8>);
+
+/// One attempt to commit. Later attempts of a node are greater, also after a restart.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub struct TransactionId {
+    pub node: u8,
+    pub boot: u64,
+    pub number: u64,
+}
+
+/// One shard's part of a request.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Work {
+    /// Watched keys and commands.
+    pub entry: Blob,
+    /// Keys with values, to be stored after the commands.
+    pub items: Blob,
+    /// Commands on all keys run only if the shard has this epoch, and so the blocks that the caller expects.
+    pub epoch: u64,
+}
+
+/// A database and a place in its table.
+pub type Cursor = (u8, u64);
+
+/// Some keys of a transfer.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Piece {
+    pub database: u8,
+    pub items: Blob,
+    /// Versions and time must not go back when a key moves.
+    pub version: u64,
+    pub clock: u64,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Operation {
+    Run(Work),
+    Read {
+        work: Work,
+        bytes_max: usize,
+    },
+    /// A read that also returns the version of its key. A dirty one ignores locks.
+    Inspect {
+        work: Work,
+        is_dirty: bool,
+    },
+    /// Checks the watched keys, locks all keys and keeps the work. A second one replaces the work.
+    Prepare {
+        id: TransactionId,
+        primary: ShardId,
+        work: Work,
+        wants_items: bool,
+    },
+    /// Runs the primary's work and records that the `others` must commit. Forgets the `finished` decisions.
+    Decide {
+        id: TransactionId,
+        others: Vec<ShardId>,
+        work: Work,
+        finished: Vec<TransactionId>,
+    },
+    Finish {
+        id: TransactionId,
+        is_committed: bool,
+    },
+    /// Asks the primary for its decision. If there is none, the transaction is aborted.
+    Resolve(TransactionId),
+    Forget(TransactionId),
+    /// The steps of a transfer, in their order. Each may be repeated at any later time.
+    Freeze(Transfer),
+    Export(Transfer, Cursor),
+    Import(Transfer, Piece),
+    Adopt(Transfer),
+    Release(Transfer),
+    /// Does no transaction need this shard any more?
+    IsIdle,
+    /// A node has started.
+    Hello,
+    /// Replaces the directory that has the version before this one.
+    Publish(Directory),
+    /// A part of an operation that is too long for one entry.
+    Part {
+        name: u64,
+        offset: usize,
+        bytes: Blob,
+        is_last: bool,
+    },
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Answer {
+    Done,
+    /// With a reply for each command that has run.
+    Executed(Blob),
+    Inspected {
+        reply: Blob,
+        version: u64,
+    },
+    Prepared {
+        items: Blob,
+        clock: u64,
+    },
+    Exported(Piece, Option<Cursor>),
+    Welcome {
+        boot: u64,
+        version: u64,
+    },
+    Committed,
+    Aborted,
+    /// A key is locked; ask again.
+    Busy,
+    /// A key belongs to another shard, or is on its way there.
+    Moved,
+    /// A watched key has changed.
+    Conflict,
+    Full,
+    TooLarge,
+    /// The operation was executed before, and that answer is gone.
+    Repeated,
+}
+
+impl Operation {
+    /// Can the leader answer it without the log?
+    pub const fn is_read(&self) -> bool {
+        matches!(
+            self,
+            Self::Read { .. } | Self::Inspect { .. } | Self::Export(..) | Self::IsIdle
+        )
+    }
+
+    pub fn to_entry(&self) -> Vec<u8> {
+        postcard::to_extend(self, entry::operation_header().to_vec()).unwrap_or_default()
+    }
+
+    pub fn parse(entry: &[u8]) -> Result<Self, BadEntry> {
+        let body = entry.get(HEADER_BYTES..).unwrap_or_default();
+        postcard::from_bytes(body).map_err(|_| BadEntry::Malformed)
+    }
+}
+
+impl Serialize for Blob {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_bytes(&self.0)
+    }
+}
+
+impl<'a> Deserialize<'a> for Blob {
+    fn deserialize<D: Deserializer<'a>>(deserializer: D) -> Result<Self, D::Error> {
+        <&[u8]>::deserialize(deserializer).map(|bytes| Self(bytes.into()))
+    }
+}

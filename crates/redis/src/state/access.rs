@@ -1,0 +1,139 @@
+//! What a command sees of the data, and how it changes it.
+
+use super::keyspace::Keyspace;
+use super::system::SYSTEM;
+use super::value::{Item, Stored, Value};
+use super::{State, legacy};
+use crate::budget::{Budget, hard_quota};
+use crate::clients::Clients;
+use crate::refusal::Refusal;
+
+/// The database of the client, at the time of the command.
+pub struct Reading<'a> {
+    pub keys: &'a Keyspace,
+    /// Milliseconds since 1970.
+    pub now: u64,
+    /// Decides what is random.
+    pub seed: u64,
+    pub budget: &'a Budget,
+}
+
+impl<'a> Reading<'a> {
+    pub fn item(&self, key: &[u8]) -> Option<&'a Item> {
+        self.keys.get(key, self.now)
+    }
+
+    /// Do `KEYS` and its like show it?
+    pub const fn is_listed(&self, item: &Item) -> bool {
+        item.expires > self.now
+    }
+
+    /// The value of a key, which must be of this kind.
+    pub fn get<T: Stored>(&self, key: &[u8]) -> Result<Option<&'a T>, Refusal> {
+        let item = self.item(key);
+        item.map(|item| T::of(&item.value).ok_or(Refusal::WrongType))
+            .transpose()
+    }
+}
+
+pub struct Writing<'a> {
+    pub(super) state: &'a mut State,
+    pub clients: &'a mut Clients,
+    pub database: u8,
+    pub now: u64,
+    pub seed: u64,
+    pub budget: &'a Budget,
+    pub(super) quota: u64,
+    /// Of the entry.
+    pub(super) version: u8,
+}
+
+impl Writing<'_> {
+    pub fn reading(&self) -> Reading<'_> {
+        Reading {
+            keys: &self.state.databases[usize::from(self.database)],
+            now: self.now,
+            seed: self.seed,
+            budget: self.budget,
+        }
+    }
+
+    pub fn get<T: Stored>(&self, key: &[u8]) -> Result<Option<&T>, Refusal> {
+        self.reading().get(key)
+    }
+
+    pub fn contains(&self, key: &[u8]) -> bool {
+        self.reading().item(key).is_some()
+    }
+
+    /// Refuses what would need more memory than there is.
+    pub fn check_room(&self, bytes: usize) -> Result<(), Refusal> {
+        let is_enough = self.state.bytes().saturating_add(bytes as u64) <= self.quota;
+        is_enough.then_some(()).ok_or(Refusal::Full)
+    }
+
+    /// Like `check_room`, but allows the margin above the quota.
+    pub fn check_hard_quota(&self, bytes: u64) -> Result<(), Refusal> {
+        let fits = self.state.bytes() + bytes <= hard_quota(self.version, self.quota);
+        fits.then_some(()).ok_or(Refusal::Full)
+    }
+
+    /// See `Keyspace::change`.
+    pub fn change<T: Stored, R>(
+        &mut self,
+        key: &[u8],
+        act: impl FnOnce(&mut T) -> Result<R, Refusal>,
+    ) -> Result<R, Refusal> {
+        let now = self.now;
+        let result = self.keys().change(key, now, act);
+        self.wake(key);
+        result
+    }
+
+    /// Sets a value in place of whatever was there.
+    pub fn put(&mut self, key: &[u8], value: Value, expires: u64) {
+        self.keys().put(key, value, expires);
+        self.wake(key);
+    }
+
+    /// Removes a key; one that has expired counts as none.
+    pub fn remove(&mut self, key: &[u8]) -> Option<Item> {
+        let now = self.now;
+        self.keys().remove(key).filter(|item| item.expires > now)
+    }
+
+    pub fn set_expiry(&mut self, key: &[u8], expires: u64) {
+        self.keys().set_expiry(key, expires);
+    }
+
+    pub fn clear(&mut self) {
+        self.clear_database(self.database.into());
+    }
+
+    pub fn clear_all(&mut self) {
+        (0..SYSTEM).for_each(|number| self.clear_database(number));
+    }
+
+    fn clear_database(&mut self, number: usize) {
+        let keys = &mut self.state.databases[number];
+        match self.state.is_migrated {
+            true => keys.clear(),
+            false => legacy::clear(keys),
+        }
+    }
+
+    fn keys(&mut self) -> &mut Keyspace {
+        &mut self.state.databases[usize::from(self.database)]
+    }
+
+    /// Tells clients that wait for elements of this key.
+    fn wake(&mut self, key: &[u8]) {
+        if self.clients.is_waiting()
+            && let Some(item) = self.reading().item(key)
+            && let Value::List(_) | Value::Sorted(_) = item.value
+        {
+            let elements = item.value.len();
+            self.clients.wake(self.database, key, elements);
+        }
+    }
+}

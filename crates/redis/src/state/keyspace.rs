@@ -1,0 +1,232 @@
+//! One database: its keys, when they expire, and what a snapshot needs.
+
+use super::noted::Noted;
+use super::snapshot::Saving;
+use super::table::{Table, place};
+use super::value::{Item, Stored, Value};
+use crate::refusal::Refusal;
+use alloc::boxed::Box;
+use alloc::collections::BTreeSet;
+use alloc::vec::Vec;
+
+#[derive(Default)]
+pub struct Keyspace {
+    pub(super) items: Table<Item>,
+    /// When a key expires, and its place in the table.
+    expiring: BTreeSet<(u64, u64)>,
+    /// Counts changes; the newest item has this version.
+    pub(super) changes: u64,
+    pub(super) saving: Option<Saving>,
+    /// Kept only while somebody watches.
+    pub(super) noted: Option<Noted>,
+    /// The last cleared table, whose memory is freed little by little.
+    pub(super) cleared: Option<Table<Item>>,
+}
+
+/// What an entry of `expiring` takes.
+const EXPIRING: usize = 32;
+
+impl Keyspace {
+    pub fn bytes(&self) -> usize {
+        self.items.bytes() + EXPIRING * self.expiring.len()
+    }
+
+    /// With those that have expired and were not deleted yet, as `DBSIZE` counts them.
+    pub fn len(&self) -> usize {
+        self.items.len()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.items.is_empty()
+    }
+
+    pub fn expiring(&self) -> usize {
+        self.expiring.len()
+    }
+
+    pub const fn items(&self) -> &Table<Item> {
+        &self.items
+    }
+
+    /// When something is to be deleted: at once while a cleared table is being freed.
+    pub fn next_expiry(&self) -> Option<u64> {
+        let next = self.expiring.first().map(|(expires, _)| *expires);
+        if self.cleared.is_none() {
+            next
+        } else {
+            Some(0)
+        }
+    }
+
+    /// Frees up to `count` keys of what was cleared.
+    pub fn free(&mut self, count: usize) {
+        if let Some(table) = &mut self.cleared {
+            (0..count).for_each(|_| table.remove_first());
+            if table.is_empty() {
+                self.cleared = None;
+            }
+        }
+    }
+
+    pub fn get(&self, key: &[u8], now: u64) -> Option<&Item> {
+        self.items.get(key).filter(|item| item.expires > now)
+    }
+
+    /// Changes a value, or creates it from its empty one. Whoever returns an error must not have changed anything.
+    /// A value that has no elements afterwards is deleted.
+    pub fn change<T: Stored, R>(
+        &mut self,
+        key: &[u8],
+        now: u64,
+        act: impl FnOnce(&mut T) -> Result<R, Refusal>,
+    ) -> Result<R, Refusal> {
+        if self.get(key, now).is_none() {
+            let mut value = T::default();
+            let result = act(&mut value)?;
+            self.put(key, value.into_value(), Item::NEVER);
+            return Ok(result);
+        }
+        self.before_change(key);
+        let version = self.next_version();
+        let changed = self.items.change(key, |item| {
+            let result = act(T::of_mut(&mut item.value).ok_or(Refusal::WrongType)?)?;
+            item.version = version;
+            Ok((result, item.value.is_empty()))
+        });
+        let (result, is_empty) = changed.unwrap_or(Err(Refusal::NoSuchKey))?;
+        if is_empty {
+            self.remove(key);
+        }
+        Ok(result)
+    }
+
+    /// Sets a value in place of whatever was there; an empty one deletes the key.
+    pub fn put(&mut self, key: &[u8], value: Value, expires: u64) {
+        if value.is_empty() {
+            self.remove(key);
+            return;
+        }
+        self.before_change(key);
+        let version = self.next_version();
+        let item = Item {
+            value,
+            version,
+            expires,
+        };
+        self.insert(key, item);
+    }
+
+    /// Also used by a snapshot that is being read.
+    pub(super) fn insert(&mut self, key: &[u8], item: Item) {
+        let expires = item.expires;
+        let old = self.items.insert(key, item);
+        self.reschedule(key, old.map_or(Item::NEVER, |old| old.expires), expires);
+    }
+
+    pub fn remove(&mut self, key: &[u8]) -> Option<Item> {
+        self.before_change(key);
+        let item = self.items.remove(key)?;
+        self.reschedule(key, item.expires, Item::NEVER);
+        Some(item)
+    }
+
+    pub fn set_expiry(&mut self, key: &[u8], expires: u64) {
+        self.before_change(key);
+        let version = self.next_version();
+        let old = self.items.change(key, |item| {
+            item.version = version;
+            core::mem::replace(&mut item.expires, expires)
+        });
+        if let Some(old) = old {
+            self.reschedule(key, old, expires);
+        }
+    }
+
+    pub fn clear(&mut self) {
+        if let Some(noted) = &mut self.noted {
+            noted.is_cleared = true;
+        }
+        let items = core::mem::take(&mut self.items);
+        let cleared = match &mut self.saving {
+            Some(saving) => saving.keep_all(items),
+            None => Some(items),
+        };
+        self.free_later(cleared);
+        self.expiring.clear();
+    }
+
+    /// Takes the keys of another one, whose versions are newer.
+    pub(super) fn replace(&mut self, other: Self) {
+        self.clear();
+        self.items = other.items;
+        self.expiring = other.expiring;
+        self.changes = other.changes;
+    }
+
+    /// Deletes at most `max` keys that have expired; returns how many there were.
+    pub fn expire(&mut self, now: u64, max: usize) -> usize {
+        let mut count = 0;
+        while count < max
+            && let Some(&(expires, place)) =
+                self.expiring.first().filter(|(expires, _)| *expires <= now)
+        {
+            let here = self
+                .items
+                .from(place)
+                .take_while(|(other, ..)| *other == place);
+            let expired = here.filter(|(.., item)| item.expires <= now);
+            let names: Vec<Box<[u8]>> = expired.map(|(_, name, _)| name.into()).collect();
+            for name in &names {
+                self.remove(name);
+            }
+            self.expiring.remove(&(expires, place));
+            count += names.len().max(1);
+        }
+        count
+    }
+
+    /// Ends the snapshot of this database.
+    pub(super) fn end_saving(&mut self) {
+        let cleared = self.saving.take().and_then(|saving| saving.cleared);
+        self.free_later(cleared);
+    }
+
+    /// Frees the previous table at once, so that cleared tables cannot pile up.
+    fn free_later(&mut self, table: Option<Table<Item>>) {
+        if let Some(table) = table.filter(|table| !table.is_empty()) {
+            self.cleared = Some(table);
+        }
+    }
+
+    pub(super) const fn next_version(&mut self) -> u64 {
+        self.changes += 1;
+        self.changes
+    }
+
+    fn reschedule(&mut self, key: &[u8], old: u64, new: u64) {
+        if old == new {
+            return;
+        }
+        let place = place(key);
+        if old != Item::NEVER {
+            // Two keys of one place and one time share an entry; the second one is then deleted when it is next used.
+            self.expiring.remove(&(old, place));
+        }
+        if new != Item::NEVER {
+            self.expiring.insert((new, place));
+        }
+    }
+
+    /// A snapshot that has not come to this key yet gets it as it was.
+    fn before_change(&mut self, key: &[u8]) {
+        if let Some(noted) = &mut self.noted {
+            let version = self.items.get(key).map_or(0, |item| item.version);
+            noted.keys.entry(key.into()).or_insert(version);
+        }
+        if let Some(saving) = &mut self.saving
+            && let Some(item) = self.items.get(key)
+        {
+            saving.keep(key, item);
+        }
+    }
+}

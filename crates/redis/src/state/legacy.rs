@@ -1,0 +1,115 @@
+//! Migrates the kernel's state out of database 0, where old versions kept it.
+//!
+//! Old entries replay under the old rules. The first entry of `SYSTEM_VERSION` moves the keys before it runs, so all
+//! replicas migrate at the same index, and nothing that a client writes through this version is adopted.
+
+use super::system::SYSTEM;
+use super::value::{Hash, Item, Value};
+use super::{Keyspace, State, Writing};
+use crate::arguments::Arguments;
+use crate::entry::{Entry, SYSTEM_VERSION};
+use crate::refusal::Refusal;
+use alloc::vec::Vec;
+
+/// A table has the name of its old key without this prefix.
+const PREFIX: &[u8] = b"rayos:";
+const JOIN_PREFIX: &[u8] = b"rayos:join:";
+pub const DISTSTORE: &[u8] = b"rayos:diststore";
+/// The order determines the versions that these keys get in a replayed flush.
+const HASHES: [&[u8]; 5] = [
+    b"rayos:schedule:wishes",
+    b"rayos:schedule:plans",
+    b"rayos:schedule:reports",
+    DISTSTORE,
+    b"rayos:mesh",
+];
+
+impl State {
+    /// An empty state that will never see old entries.
+    pub fn migrated() -> Self {
+        Self {
+            is_migrated: true,
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn migrate_before(&mut self, entry: &Entry<'_>) {
+        if entry.version >= SYSTEM_VERSION {
+            self.migrate();
+        }
+    }
+
+    pub(super) fn migrate(&mut self) {
+        if core::mem::replace(&mut self.is_migrated, true) {
+            return;
+        }
+        let names = self.databases[0].items().iter().map(|(name, _)| name);
+        let names = names.filter(|name| HASHES.contains(name) || name.starts_with(JOIN_PREFIX));
+        for name in names.map(Vec::from).collect::<Vec<_>>() {
+            let Some(item) = self.databases[0].remove(&name) else {
+                continue;
+            };
+            let (table, expires) = match item.value {
+                Value::Hash(hash) if !name.starts_with(JOIN_PREFIX) => (hash, Item::NEVER),
+                Value::Bytes(_) if name.starts_with(JOIN_PREFIX) && item.expires != Item::NEVER => {
+                    let mut token = Hash::default();
+                    token.insert(b"unused", [].into());
+                    (token, item.expires)
+                }
+                // The kernel did not write this, so it stays with the clients.
+                value => {
+                    self.databases[0].put(&name, value, item.expires);
+                    continue;
+                }
+            };
+            let tables = &mut self.databases[SYSTEM];
+            // Readers cache a table by its version, which therefore must not go back.
+            tables.changes = tables.changes.max(item.version);
+            tables.put(&name[PREFIX.len()..], Value::Hash(table), expires);
+        }
+    }
+
+    pub(super) fn needs_migration(&self) -> bool {
+        !self.is_migrated
+            && HASHES
+                .iter()
+                .any(|name| self.databases[0].items().contains(name))
+    }
+
+    pub(super) fn legacy_table(&self, name: &str) -> Option<&Item> {
+        self.databases[0].get(&[PREFIX, name.as_bytes()].concat(), self.clock)
+    }
+
+    /// Reads bypass the log, so they can arrive before the migration.
+    pub(super) fn check_legacy_read(&self, mut words: Arguments<'_>) -> Result<(), Refusal> {
+        match self.needs_migration() && words.any(|word| HASHES.contains(&word)) {
+            true => Err(Refusal::Other("NOPERM No permissions to access a key")),
+            false => Ok(()),
+        }
+    }
+}
+
+impl Writing<'_> {
+    pub const fn is_legacy(&self) -> bool {
+        !self.state.is_migrated
+    }
+}
+
+/// Replays an old flush, which spared the kernel's keys.
+pub(super) fn clear(keys: &mut Keyspace) {
+    let spared = HASHES.map(|key| Some((key, keys.remove(key)?)));
+    keys.clear();
+    for (key, item) in spared.into_iter().flatten() {
+        keys.put(key, item.value, item.expires);
+    }
+}
+
+/// Replays an old restore, which spared the catalog.
+pub(super) fn replace(keys: &mut Keyspace, restored: Keyspace) {
+    let catalog = keys.remove(DISTSTORE);
+    keys.replace(restored);
+    keys.remove(DISTSTORE);
+    if let Some(item) = catalog {
+        keys.put(DISTSTORE, item.value, item.expires);
+    }
+}

@@ -1,0 +1,372 @@
+//! The data, which every node derives from the same entries in the same order.
+//!
+//! Nothing here depends on a node: time, chance and the memory that may be used stand in the entries. So all nodes have
+//! the same data, and any of them can write the reply.
+
+mod access;
+mod incoming;
+mod keyspace;
+pub(crate) mod legacy;
+pub mod list;
+mod noted;
+mod participant;
+mod restore;
+mod shard;
+mod snapshot;
+pub mod sorted;
+pub mod system;
+pub mod table;
+mod transfer;
+pub mod value;
+
+pub use access::{Reading, Writing};
+pub use keyspace::Keyspace;
+pub use participant::Transactions;
+pub use restore::{Restore, RestoreError};
+
+use crate::arguments::Arguments;
+use crate::budget::{self, Budget};
+use crate::clients::Clients;
+use crate::commands::{self, Command, Run};
+use crate::entry::{self, BadEntry, Entry, Stamp};
+use crate::parts::Parts;
+use crate::refusal::Refusal;
+use crate::resp::{Protocol, Reply};
+use crate::{
+    STORE_DATABASES, STORE_EXPIRED_AN_ENTRY, STORE_FREED_AN_ENTRY, STORE_OUTPUT_BYTES_MAX,
+    STORE_REPLY_BYTES_MAX,
+};
+use alloc::boxed::Box;
+use alloc::vec::Vec;
+use incoming::Incoming;
+use system::{SYSTEM, SystemResult};
+
+/// Replies and work of a transaction, which cannot be cut; the commands behind that are refused.
+const TRANSACTION_WEIGHT_MAX: usize = 4 * STORE_REPLY_BYTES_MAX;
+
+#[derive(Default)]
+pub struct State {
+    /// The kernel's state has left database 0 (`legacy.rs`).
+    is_migrated: bool,
+    /// Those of the clients, then the system keyspace.
+    databases: [Keyspace; STORE_DATABASES + 1],
+    /// The latest time of an entry; it never goes back, even if the next leader's clock is behind.
+    clock: u64,
+    parts: Parts,
+    incoming: Option<Incoming>,
+    progress: Option<snapshot::Progress>,
+    /// `None` in a store that was never split.
+    shard: Option<Box<shard::Shard>>,
+}
+
+/// What became of an entry or of reads.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[must_use]
+pub struct Executed {
+    /// The result of a system entry.
+    pub system: Option<SystemResult>,
+    /// Commands that were executed. The others have to come again, because the replies became too long.
+    pub commands: usize,
+    /// Those that answered with an error.
+    pub refused: usize,
+    /// Nothing was executed, because keys are locked or in another shard.
+    pub is_deferred: bool,
+    /// Units of work that it took.
+    pub work: usize,
+}
+
+impl State {
+    /// Executes the next entry of the log. The replies go to `out` on the node whose client waits for them; the others
+    /// pass `None`.
+    pub fn apply(
+        &mut self,
+        entry: &[u8],
+        clients: &mut Clients,
+        out: Option<&mut Vec<u8>>,
+    ) -> Result<Executed, BadEntry> {
+        let (stamp, part) = entry::parse_part(entry)?;
+        let Some(part) = part else {
+            return self.admit(Entry::parse(entry)?, clients, out);
+        };
+        match self.parts.add(part, stamp.quota) {
+            Some(whole) => {
+                let entry = Entry::parse(&whole)?;
+                self.admit(Entry { stamp, ..entry }, clients, out)
+            }
+            None if part.is_last => {
+                let refusal = match part.exceeds(stamp.quota) {
+                    true => {
+                        Refusal::Other("OOM the command is larger than a quarter of 'maxmemory'")
+                    }
+                    false => Refusal::Interrupted,
+                };
+                Reply::new(Protocol::Resp2, out).error(&refusal);
+                Ok(Executed {
+                    commands: 1,
+                    refused: 1,
+                    ..Executed::default()
+                })
+            }
+            None => Ok(Executed::default()),
+        }
+    }
+
+    fn admit(
+        &mut self,
+        entry: Entry<'_>,
+        clients: &mut Clients,
+        out: Option<&mut Vec<u8>>,
+    ) -> Result<Executed, BadEntry> {
+        match self.admits(&entry) {
+            true => self.apply_whole(entry, clients, out),
+            false => Ok(Executed {
+                is_deferred: true,
+                ..Executed::default()
+            }),
+        }
+    }
+
+    fn apply_whole(
+        &mut self,
+        entry: Entry<'_>,
+        clients: &mut Clients,
+        out: Option<&mut Vec<u8>>,
+    ) -> Result<Executed, BadEntry> {
+        self.clock = self.clock.max(entry.stamp.now_ms);
+        self.expire();
+        self.migrate_before(&entry);
+        if entry.is_system {
+            return Ok(Executed {
+                system: Some(self.apply_system(&entry, clients)?),
+                ..Executed::default()
+            });
+        }
+        let mut executed = Executed::default();
+        let budget = Budget::for_entry(entry.version, self.bytes());
+        let mut reply =
+            Reply::new(entry.protocol, out).with_buffer_limit(clients.write_reply_bytes_max());
+        if entry.is_transaction {
+            if !self.is_unchanged(entry.watched) {
+                reply.null_array();
+                executed.commands = entry.commands.count();
+                return Ok(executed);
+            }
+            reply.array(entry.commands.count());
+        }
+        for words in entry.commands {
+            let is_full = reply.weight() > STORE_OUTPUT_BYTES_MAX;
+            if (is_full || budget.ends_pipeline(entry.version)) && !entry.is_transaction {
+                break;
+            }
+            let command = command_of(words);
+            let elements = self.work(&entry, &command, words);
+            reply.charge(elements);
+            let mark = reply.begin();
+            let result = if is_full && reply.weight() > TRANSACTION_WEIGHT_MAX {
+                Err(Refusal::LongTransaction)
+            } else {
+                self.execute(
+                    &entry,
+                    &budget,
+                    executed.commands,
+                    words,
+                    clients,
+                    &mut reply,
+                )
+            };
+            budget.record_command(elements, reply.weight_since(mark));
+            executed.refused += usize::from(reply.end(mark, result).is_err());
+            executed.commands += 1;
+        }
+        executed.work = budget.spent();
+        clients.work += executed.work;
+        Ok(executed)
+    }
+
+    /// Answers commands that only read, each with at most `bytes_max`. The quota of the stamp has no meaning here.
+    pub fn read(
+        &self,
+        commands: &[u8],
+        stamp: Stamp,
+        bytes_max: usize,
+        out: &mut Vec<u8>,
+    ) -> Result<Executed, BadEntry> {
+        let entry = Entry::parse(commands)?;
+        let mut executed = Executed::default();
+        let mut reply = Reply::new(entry.protocol, Some(out)).up_to(bytes_max);
+        let budget = Budget::for_entry(entry.version, self.bytes());
+        for words in entry.commands {
+            if reply.weight() > STORE_OUTPUT_BYTES_MAX.min(bytes_max)
+                || budget.ends_pipeline(entry.version)
+            {
+                break;
+            }
+            let command = command_of(words);
+            let elements = self.work(&entry, &command, words);
+            reply.charge(elements);
+            let mark = reply.begin();
+            budget.record(budget::request_work(words));
+            let reading = self.reading(entry.database, stamp, executed.commands, &budget);
+            let result = command.and_then(|command| match command.run {
+                Run::Read(run) => {
+                    self.check_legacy_read(words)?;
+                    run(&reading, words, &mut reply)
+                }
+                Run::Write(_) | Run::Session(_) => {
+                    Err(Refusal::Other("ERR only reads are possible here"))
+                }
+            });
+            budget.record_command(elements, reply.weight_since(mark));
+            executed.refused += usize::from(reply.end(mark, result).is_err());
+            executed.commands += 1;
+        }
+        executed.work = budget.spent();
+        Ok(executed)
+    }
+
+    /// Bytes that the data takes, counted in the same way on all nodes.
+    pub fn bytes(&self) -> u64 {
+        let data: usize = self.databases.iter().map(Keyspace::bytes).sum();
+        let incoming = self.incoming.as_ref().map_or(0, |it| it.bytes);
+        (data + self.parts.bytes() + incoming) as u64
+    }
+
+    /// The latest time of an entry.
+    pub const fn clock_ms(&self) -> u64 {
+        self.clock
+    }
+
+    pub fn keys(&self) -> usize {
+        self.databases[..SYSTEM].iter().map(Keyspace::len).sum()
+    }
+
+    /// When the leader should propose `entry::expire()`, in milliseconds since 1970.
+    pub fn next_expiry(&self) -> Option<u64> {
+        let keys = self.databases.iter().filter_map(Keyspace::next_expiry);
+        keys.chain(self.incoming.as_ref().map(Incoming::expires))
+            .chain(self.needs_migration().then_some(0))
+            .min()
+    }
+
+    pub fn database(&self, number: u8) -> Option<&Keyspace> {
+        self.databases[..SYSTEM].get(usize::from(number))
+    }
+
+    /// The number of the key's last change, 0 if there is no such key.
+    pub fn version(&self, database: u8, key: &[u8], now_ms: u64) -> u64 {
+        let keys = self.database(database);
+        let item = keys.and_then(|keys| keys.get(key, now_ms.max(self.clock)));
+        item.map_or(0, |item| item.version)
+    }
+
+    fn is_unchanged(&self, watched: Arguments<'_>) -> bool {
+        let mut words = watched;
+        while let (Some(key), Some(version)) = (words.next(), words.next()) {
+            let version = entry::watched_version(version);
+            let is_same = |(database, version)| self.version(database, key, self.clock) == version;
+            if !version.is_some_and(is_same) {
+                return false;
+            }
+        }
+        true
+    }
+
+    fn expire(&mut self) {
+        let now = self.clock;
+        self.incoming.take_if(|it| it.expires() <= now);
+        let mut left = STORE_EXPIRED_AN_ENTRY;
+        for keys in &mut self.databases {
+            left = left.saturating_sub(keys.expire(now, left));
+            keys.free(STORE_FREED_AN_ENTRY);
+        }
+    }
+
+    fn execute(
+        &mut self,
+        entry: &Entry<'_>,
+        budget: &Budget,
+        index: usize,
+        words: Arguments<'_>,
+        clients: &mut Clients,
+        reply: &mut Reply<'_>,
+    ) -> Result<(), Refusal> {
+        let command = command_of(words)?;
+        budget.charge(budget::request_work(words))?;
+        let before = self.bytes();
+        let needed = before + words.size() as u64;
+        if command.may_grow && needed > entry.stamp.quota {
+            return Err(Refusal::Full);
+        }
+        match command.run {
+            Run::Read(run) => run(
+                &self.reading(entry.database, entry.stamp, index, budget),
+                words,
+                reply,
+            ),
+            Run::Write(run) => {
+                let mut writing = Writing {
+                    now: self.clock,
+                    seed: entry.stamp.seed.wrapping_add(index as u64),
+                    quota: entry.stamp.quota,
+                    version: entry.version,
+                    database: entry.database,
+                    state: self,
+                    clients,
+                    budget,
+                };
+                if command.may_grow {
+                    writing.check_hard_quota(budget::stored_bytes(words))?;
+                }
+                let result = run(&mut writing, words, reply);
+                let after = self.bytes();
+                if after > before {
+                    budget.record((after - before) as usize);
+                    self.limit_cleared(entry.stamp.quota.saturating_sub(after));
+                }
+                result
+            }
+            Run::Session(_) => Err(Refusal::NotInTransaction),
+        }
+    }
+
+    /// Frees cleared tables at once if new data needs their memory.
+    fn limit_cleared(&mut self, bytes_max: u64) {
+        let cleared = self.databases.iter().flat_map(|keys| &keys.cleared);
+        if cleared.map(|table| table.bytes() as u64).sum::<u64>() > bytes_max {
+            self.databases
+                .iter_mut()
+                .for_each(|keys| keys.cleared = None);
+        }
+    }
+
+    fn work(
+        &self,
+        entry: &Entry<'_>,
+        command: &Result<&Command, Refusal>,
+        words: Arguments<'_>,
+    ) -> usize {
+        let keys = &self.databases[usize::from(entry.database)];
+        command.map_or(0, |command| command.work(keys, words))
+    }
+
+    fn reading<'a>(
+        &'a self,
+        database: u8,
+        stamp: Stamp,
+        index: usize,
+        budget: &'a Budget,
+    ) -> Reading<'a> {
+        Reading {
+            budget,
+            keys: &self.databases[usize::from(database)],
+            now: stamp.now_ms.max(self.clock),
+            seed: stamp.seed.wrapping_add(index as u64),
+        }
+    }
+}
+
+fn command_of(words: Arguments<'_>) -> Result<&'static Command, Refusal> {
+    let command = commands::find(words.at(0)).ok_or(Refusal::Other("ERR unknown command"))?;
+    command.check(words.len())?;
+    Ok(command)
+}

@@ -1,0 +1,293 @@
+//! Reads a snapshot or a backup, piece by piece, into a new state.
+
+use super::State;
+use super::incoming::Incoming;
+use super::list::{End, List};
+use super::snapshot::{
+    DATABASE, ELEMENT, END, HEADER_BYTES, KEY, LEGACY_VERSION, MAGIC, PART, PIECE, SHARD, VERSION,
+};
+use super::sorted::Sorted;
+use super::system::SYSTEM;
+use super::table::{Table, Weight};
+use super::value::{Bytes, Hash, Item, Set, Stored, Value};
+use crate::{STORE_COMMAND_BYTES_MAX, STORE_STRING_BYTES_MAX};
+use alloc::boxed::Box;
+use alloc::vec::Vec;
+use core::fmt;
+use rayos_base::crc32c;
+
+/// A string may be longer than a command; names, fields and members came with one.
+const RECORD_BYTES_MAX: usize = STORE_STRING_BYTES_MAX + STORE_COMMAND_BYTES_MAX;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum RestoreError {
+    NotASnapshot,
+    /// Written by a newer version of RayOS.
+    Version(u8),
+    Damaged,
+    /// Its end is missing.
+    Incomplete,
+    /// It needs more memory than the present data leaves.
+    TooLarge,
+    /// Another backup has begun, or the next piece took too long.
+    Interrupted,
+}
+
+impl fmt::Display for RestoreError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::NotASnapshot => f.write_str("this is not a backup of the store"),
+            Self::Version(version) => {
+                write!(f, "the backup has version {version}; update this node")
+            }
+            Self::Damaged => f.write_str("the backup is damaged"),
+            Self::Incomplete => f.write_str("the end of the backup is missing"),
+            Self::TooLarge => f.write_str(
+                "the backup and the present data do not fit into the store together; run kv backup, then FLUSHALL with a Redis client, and restore again",
+            ),
+            Self::Interrupted => f.write_str("another restore has begun, or this one took too long"),
+        }
+    }
+}
+
+/// The key whose elements are being read.
+struct Current {
+    name: Box<[u8]>,
+    item: Item,
+    missing: u32,
+}
+
+#[derive(Default)]
+pub struct Restore {
+    state: State,
+    /// What has arrived and is not read yet: less than a record, after `push`.
+    bytes: Vec<u8>,
+    checksum: u32,
+    has_header: bool,
+    is_complete: bool,
+    database: usize,
+    current: Option<Current>,
+    shard: Vec<u8>,
+    /// For a backup, which takes the place of other data: the bytes that it may take meanwhile.
+    room: Option<u64>,
+}
+
+impl Restore {
+    pub const HEADER_BYTES: usize = HEADER_BYTES;
+
+    /// Reads a backup that is to take the place of the `present` data, both of them in `quota` bytes.
+    pub(super) fn in_place_of(present: &State, quota: u64) -> Self {
+        let mut restore = Self {
+            room: Some(quota.saturating_sub(present.bytes())),
+            ..Self::default()
+        };
+        restore.state.clock = present.clock;
+        // Whoever watches a key, and a snapshot that is being written, sees that it is another one.
+        let databases = restore.state.databases.iter_mut();
+        for (new, old) in databases.zip(&present.databases) {
+            new.changes = old.changes;
+        }
+        restore
+    }
+
+    /// Reads the next piece; pieces may have any length.
+    pub fn push(&mut self, piece: &[u8]) -> Result<(), RestoreError> {
+        self.bytes.extend_from_slice(piece);
+        let bytes = core::mem::take(&mut self.bytes);
+        let mut rest = &*bytes;
+        if !self.has_header {
+            let Some((header, behind)) = rest.split_at_checked(HEADER_BYTES) else {
+                self.bytes = bytes;
+                return Ok(());
+            };
+            self.read_header(header)?;
+            self.checksum = crc32c::extend(0, header);
+            rest = behind;
+        }
+        while let Some((record, behind)) = split_record(rest)? {
+            self.read_record(record)?;
+            self.checksum = crc32c::extend(self.checksum, record);
+            rest = behind;
+        }
+        self.bytes = rest.to_vec();
+        Ok(())
+    }
+
+    /// Reads records of keys alone.
+    pub(super) fn items(records: &[u8]) -> Option<Table<Item>> {
+        let mut restore = Self {
+            has_header: true,
+            ..Self::default()
+        };
+        restore.push(records).ok()?;
+        Some(core::mem::take(&mut restore.state.databases[0].items))
+    }
+
+    pub fn finish(mut self) -> Result<State, RestoreError> {
+        if self.is_complete && !self.shard.is_empty() {
+            let shard = postcard::from_bytes(&self.shard);
+            self.state.shard = Some(shard.map_err(|_| RestoreError::Damaged)?);
+        }
+        match (self.has_header, self.is_complete && self.bytes.is_empty()) {
+            (false, _) => Err(RestoreError::NotASnapshot),
+            (true, false) => Err(RestoreError::Incomplete),
+            (true, true) => Ok(self.state),
+        }
+    }
+
+    fn read_header(&mut self, header: &[u8]) -> Result<(), RestoreError> {
+        let mut rest = header
+            .strip_prefix(MAGIC)
+            .ok_or(RestoreError::NotASnapshot)?;
+        let [version] = take(&mut rest)?;
+        if !(1..=VERSION).contains(&version) {
+            return Err(RestoreError::Version(version));
+        }
+        if self.room.is_none() {
+            self.state.clock = u64::from_le_bytes(take(&mut rest)?);
+        }
+        self.state.is_migrated = version > LEGACY_VERSION;
+        self.has_header = true;
+        Ok(())
+    }
+
+    fn read_record(&mut self, record: &[u8]) -> Result<(), RestoreError> {
+        let mut rest = record;
+        let [kind, _, _, _, _] = take(&mut rest)?;
+        match (kind, &mut self.current) {
+            (ELEMENT, Some(current)) => {
+                read_element(&mut current.item.value, rest).ok_or(RestoreError::Damaged)?;
+                current.missing -= 1;
+                let bytes = self.state.bytes() + current.item.weight() as u64;
+                if self.room.is_some_and(|room| bytes > room) {
+                    return Err(RestoreError::TooLarge);
+                }
+                if current.missing == 0 {
+                    self.finish_key();
+                }
+                Ok(())
+            }
+            (DATABASE, None) if !self.is_complete => {
+                let [number] = take(&mut rest)?;
+                self.database = number.into();
+                let keys = self.state.databases.get_mut(self.database);
+                let keys = keys.filter(|_| self.database < SYSTEM || self.state.is_migrated);
+                let keys = keys.ok_or(RestoreError::Damaged)?;
+                if self.room.is_none() {
+                    keys.changes = u64::from_le_bytes(take(&mut rest)?);
+                }
+                Ok(())
+            }
+            (KEY, None) if !self.is_complete => self.read_key(rest),
+            // What had not arrived completely is no part of a backup.
+            (PART | PIECE | SHARD, None) if !self.is_complete && self.room.is_some() => Ok(()),
+            (PIECE, None) if !self.is_complete => {
+                let name = i64::from_le_bytes(take(&mut rest)?);
+                let since = u64::from_le_bytes(take(&mut rest)?);
+                let incoming = self.state.incoming.get_or_insert_with(Incoming::default);
+                (incoming.name, incoming.since) = (name, since);
+                incoming.push(rest);
+                Ok(())
+            }
+            (SHARD, None) if !self.is_complete => {
+                self.shard.extend_from_slice(rest);
+                Ok(())
+            }
+            (PART, None) if !self.is_complete => {
+                let node = u32::from_le_bytes(take(&mut rest)?);
+                let client = u64::from_le_bytes(take(&mut rest)?);
+                let parts = &mut self.state.parts.incomplete;
+                parts.push(((node, client), rest.to_vec()));
+                Ok(())
+            }
+            (END, None) if !self.is_complete && self.checksum.to_le_bytes() == rest => {
+                self.is_complete = true;
+                Ok(())
+            }
+            _ => Err(RestoreError::Damaged),
+        }
+    }
+
+    fn read_key(&mut self, mut rest: &[u8]) -> Result<(), RestoreError> {
+        let value = match take(&mut rest)? {
+            [0] => Bytes::default().into_value(),
+            [1] => Hash::default().into_value(),
+            [2] => List::default().into_value(),
+            [3] => Set::default().into_value(),
+            [4] => Sorted::default().into_value(),
+            _ => return Err(RestoreError::Damaged),
+        };
+        let expires = u64::from_le_bytes(take(&mut rest)?);
+        let version = u64::from_le_bytes(take(&mut rest)?);
+        let missing = u32::from_le_bytes(take(&mut rest)?);
+        if missing == 0 {
+            return Err(RestoreError::Damaged);
+        }
+        self.current = Some(Current {
+            name: rest.into(),
+            item: Item {
+                value,
+                version,
+                expires,
+            },
+            missing,
+        });
+        Ok(())
+    }
+
+    fn finish_key(&mut self) {
+        let now = self.state.clock;
+        if let Some(mut current) = self.current.take()
+            && let Some(keys) = self.state.databases.get_mut(self.database)
+        {
+            if self.room.is_some() {
+                if current.item.expires <= now {
+                    return;
+                }
+                current.item.version = keys.next_version();
+            }
+            keys.insert(&current.name, current.item);
+        }
+    }
+}
+
+fn read_element(value: &mut Value, mut rest: &[u8]) -> Option<()> {
+    match value {
+        Value::Bytes(bytes) => *bytes = Bytes::new(rest),
+        Value::Hash(hash) => {
+            let length = u32::from_le_bytes(take(&mut rest).ok()?);
+            let (field, value) = rest.split_at_checked(length as usize)?;
+            hash.insert(field, value.into());
+        }
+        Value::List(list) => list.push(End::Right, rest),
+        Value::Set(set) => {
+            set.insert(rest, ());
+        }
+        Value::Sorted(sorted) => {
+            let score = f64::from_le_bytes(take(&mut rest).ok()?);
+            sorted.insert(rest, if score.is_nan() { return None } else { score });
+        }
+    }
+    Some(())
+}
+
+/// A record and what follows it.
+type Split<'a> = (&'a [u8], &'a [u8]);
+
+/// The first record and what follows it; `None` if it has not arrived as a whole.
+fn split_record(bytes: &[u8]) -> Result<Option<Split<'_>>, RestoreError> {
+    let Some(&[_, a, b, c, d]) = bytes.first_chunk() else {
+        return Ok(None);
+    };
+    let length = u32::from_le_bytes([a, b, c, d]) as usize;
+    if length > RECORD_BYTES_MAX {
+        return Err(RestoreError::Damaged);
+    }
+    Ok(bytes.split_at_checked(5 + length))
+}
+
+fn take<const N: usize>(bytes: &mut &[u8]) -> Result<[u8; N], RestoreError> {
+    let (first, rest) = bytes.split_first_chunk().ok_or(RestoreError::Damaged)?;
+    *bytes = rest;
+    Ok(*first)
+}

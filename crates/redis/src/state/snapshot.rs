@@ -1,0 +1,292 @@
+//! Writes all data in pieces while it changes: a snapshot, or a backup.
+//!
+//! ```text
+//! "rayoskv", version, time        8 + 8 bytes
+//! records                         kind (1), length (4), contents
+//!   database                      number, changes (1 + 8); number 16 is the system keyspace
+//!   key                           kind of value, expiry, version, number of elements, name (1 + 8 + 8 + 4 + ...)
+//!   element                       its bytes; of a hash with the field and its length in front, of a sorted set the score
+//!   part                          of a long entry that is not complete: node, client, bytes (4 + 8 + ...)
+//!   piece                         of a backup that is not complete: name, time, bytes (8 + 8 + ...)
+//!   shard                         a part of what a shard knows besides its keys, in `postcard`
+//!   end                           CRC-32C of everything before
+//! ```
+//!
+//! Keys are written in the order of the table. One that changes before its turn is written first, as it was.
+
+use super::State;
+use super::incoming::Incoming;
+use super::table::{Table, place};
+use super::value::{Item, Value};
+use crate::STORE_STRING_BYTES_MAX;
+use alloc::collections::VecDeque;
+use alloc::vec::Vec;
+use rayos_base::crc32c;
+
+pub(super) const MAGIC: &[u8; 7] = b"rayoskv";
+pub(super) const VERSION: u8 = 4;
+/// The last version without the system keyspace.
+pub(super) const LEGACY_VERSION: u8 = 3;
+/// Is not that of a shard.
+const UNSPLIT_VERSION: u8 = 2;
+/// Has no pieces of backups. Older nodes know it, so it is written whenever it does.
+const FIRST_VERSION: u8 = 1;
+pub(super) const HEADER_BYTES: usize = 16;
+
+/// Kinds of records.
+pub(super) const DATABASE: u8 = 1;
+pub(super) const KEY: u8 = 2;
+pub(super) const ELEMENT: u8 = 3;
+pub(super) const END: u8 = 4;
+pub(super) const PART: u8 = 5;
+pub(super) const PIECE: u8 = 6;
+pub(super) const SHARD: u8 = 7;
+
+const CHUNK_BYTES: usize = 16 * 1024;
+
+pub(super) trait Sink {
+    fn write(&mut self, bytes: &[u8]);
+}
+
+impl Sink for Vec<u8> {
+    fn write(&mut self, bytes: &[u8]) {
+        self.extend_from_slice(bytes);
+    }
+}
+
+/// Records that were not handed out yet. One value may be as large as the store, so they are kept in chunks: a vector
+/// would need three times their size to grow, and would free nothing until all are taken.
+#[derive(Default)]
+struct Pending {
+    chunks: VecDeque<Vec<u8>>,
+    bytes: usize,
+}
+
+impl Sink for Pending {
+    fn write(&mut self, mut bytes: &[u8]) {
+        self.bytes += bytes.len();
+        while !bytes.is_empty() {
+            match self.chunks.back_mut() {
+                Some(last) if last.len() < CHUNK_BYTES => {
+                    let (head, rest) = bytes.split_at(bytes.len().min(CHUNK_BYTES - last.len()));
+                    last.extend_from_slice(head);
+                    bytes = rest;
+                }
+                _ => self.chunks.push_back(Vec::with_capacity(CHUNK_BYTES)),
+            }
+        }
+    }
+}
+
+impl Pending {
+    fn append(&mut self, other: Self) {
+        self.chunks.extend(other.chunks);
+        self.bytes += other.bytes;
+    }
+
+    fn take(&mut self, bytes_max: usize) -> Vec<u8> {
+        let mut piece = Vec::with_capacity(bytes_max.min(self.bytes));
+        while piece.len() < bytes_max
+            && let Some(first) = self.chunks.front_mut()
+        {
+            piece.extend(first.drain(..first.len().min(bytes_max - piece.len())));
+            if first.is_empty() {
+                self.chunks.pop_front();
+            }
+        }
+        self.bytes -= piece.len();
+        piece
+    }
+}
+
+/// What a database remembers for the snapshot that is being written.
+pub struct Saving {
+    /// Newer versions do not belong to it.
+    until: u64,
+    /// Keys in front of this place are written.
+    cursor: u64,
+    /// Keys that changed before their turn.
+    early: Pending,
+    /// The whole table, if it was cleared.
+    pub(super) cleared: Option<Table<Item>>,
+}
+
+impl Saving {
+    pub fn keep(&mut self, key: &[u8], item: &Item) {
+        if self.cleared.is_none() && item.version <= self.until && place(key) >= self.cursor {
+            write_item(&mut self.early, key, item);
+        }
+    }
+
+    /// Keeps a table that is being cleared; returns it if the snapshot has an older one.
+    pub fn keep_all(&mut self, items: Table<Item>) -> Option<Table<Item>> {
+        if self.cleared.is_some() {
+            return Some(items);
+        }
+        self.cleared = Some(items);
+        None
+    }
+}
+
+/// How far the snapshot is that is being written.
+pub struct Progress {
+    /// A backup that is being received, and how many pieces of it are written.
+    incoming: Option<Incoming>,
+    pieces: usize,
+    database: usize,
+    ready: Pending,
+    /// Of everything that was handed out.
+    checksum: u32,
+    is_ended: bool,
+}
+
+impl State {
+    /// Begins a snapshot of the data as it is now; one that is being written is given up.
+    pub fn begin_snapshot(&mut self) {
+        let mut ready = Pending::default();
+        ready.write(MAGIC);
+        ready.write(&[match (&self.shard, &self.incoming) {
+            _ if self.is_migrated => VERSION,
+            (Some(_), _) => LEGACY_VERSION,
+            (None, Some(_)) => UNSPLIT_VERSION,
+            (None, None) => FIRST_VERSION,
+        }]);
+        ready.write(&self.clock.to_le_bytes());
+        if let Some(shard) = &self.shard {
+            for part in postcard::to_allocvec(shard)
+                .unwrap_or_default()
+                .chunks(STORE_STRING_BYTES_MAX)
+            {
+                write_record(&mut ready, SHARD, &[part]);
+            }
+        }
+        for ((node, client), bytes) in &self.parts.incomplete {
+            let (node, client) = (node.to_le_bytes(), client.to_le_bytes());
+            write_record(&mut ready, PART, &[&node, &client, bytes]);
+        }
+        for keys in &mut self.databases {
+            keys.end_saving();
+            keys.saving = Some(Saving {
+                until: keys.changes,
+                cursor: 0,
+                early: Pending::default(),
+                cleared: None,
+            });
+        }
+        self.progress = Some(Progress {
+            incoming: self.incoming.clone(),
+            pieces: 0,
+            database: 0,
+            ready,
+            checksum: 0,
+            is_ended: false,
+        });
+    }
+
+    /// The next piece, of at most `bytes`; `None` behind the last one.
+    pub fn next_snapshot_piece(&mut self, bytes: usize) -> Option<Vec<u8>> {
+        let mut progress = self.progress.take()?;
+        while progress.ready.bytes < bytes && !progress.is_ended {
+            self.prepare(&mut progress, bytes);
+        }
+        if progress.ready.bytes == 0 {
+            return None;
+        }
+        let piece = progress.ready.take(bytes);
+        progress.checksum = crc32c::extend(progress.checksum, &piece);
+        self.progress = Some(progress);
+        Some(piece)
+    }
+
+    fn prepare(&mut self, progress: &mut Progress, bytes: usize) {
+        let ready = &mut progress.ready;
+        if let Some(incoming) = &progress.incoming
+            && let Some(piece) = incoming.pieces.get(progress.pieces)
+        {
+            let (name, since) = (incoming.name.to_le_bytes(), incoming.since.to_le_bytes());
+            write_record(ready, PIECE, &[&name, &since, piece]);
+            progress.pieces += 1;
+            return;
+        }
+        let Some(keys) = self.databases.get_mut(progress.database) else {
+            let checksum = ready
+                .chunks
+                .iter()
+                .fold(progress.checksum, |sum, chunk| crc32c::extend(sum, chunk));
+            write_record(ready, END, &[&checksum.to_le_bytes()]);
+            progress.is_ended = true;
+            return;
+        };
+        let Some(saving) = &mut keys.saving else {
+            progress.database += 1;
+            return;
+        };
+        if saving.cursor == 0 && saving.until > 0 {
+            let number = [progress.database as u8];
+            write_record(ready, DATABASE, &[&number, &saving.until.to_le_bytes()]);
+        }
+        ready.append(core::mem::take(&mut saving.early));
+        let items = saving.cleared.as_ref().unwrap_or(&keys.items);
+        let mut last = None;
+        for (place, name, item) in items.from(saving.cursor) {
+            if ready.bytes >= bytes && last != Some(place) {
+                saving.cursor = place;
+                return;
+            }
+            last = Some(place);
+            if item.version <= saving.until {
+                write_item(ready, name, item);
+            }
+        }
+        keys.end_saving();
+        progress.database += 1;
+    }
+}
+
+pub(super) fn write_item(out: &mut impl Sink, name: &[u8], item: &Item) {
+    let elements = item.value.len() as u32;
+    let kind = match item.value {
+        Value::Bytes(_) => 0,
+        Value::Hash(_) => 1,
+        Value::List(_) => 2,
+        Value::Set(_) => 3,
+        Value::Sorted(_) => 4,
+    };
+    let numbers = [item.expires.to_le_bytes(), item.version.to_le_bytes()];
+    write_record(
+        out,
+        KEY,
+        &[
+            &[kind],
+            numbers.as_flattened(),
+            &elements.to_le_bytes(),
+            name,
+        ],
+    );
+    match &item.value {
+        Value::Bytes(bytes) => write_record(out, ELEMENT, &[bytes.get()]),
+        Value::Hash(hash) => hash.iter().for_each(|(field, value)| {
+            write_record(
+                out,
+                ELEMENT,
+                &[&(field.len() as u32).to_le_bytes(), field, value],
+            );
+        }),
+        Value::List(list) => list
+            .iter()
+            .for_each(|element| write_record(out, ELEMENT, &[element])),
+        Value::Set(set) => set
+            .iter()
+            .for_each(|(member, ())| write_record(out, ELEMENT, &[member])),
+        Value::Sorted(sorted) => sorted.iter().for_each(|(member, score)| {
+            write_record(out, ELEMENT, &[&score.to_le_bytes(), member]);
+        }),
+    }
+}
+
+fn write_record(out: &mut impl Sink, kind: u8, parts: &[&[u8]]) {
+    let length: usize = parts.iter().map(|part| part.len()).sum();
+    out.write(&[kind]);
+    out.write(&(length as u32).to_le_bytes());
+    parts.iter().for_each(|part| out.write(part));
+}

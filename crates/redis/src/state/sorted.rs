@@ -1,0 +1,192 @@
+//! A sorted set: members in the order of their scores, then of their bytes.
+
+use super::list::shrink;
+use super::table::{Table, Weight};
+use crate::budget::{Budget, TREE_WORK};
+use crate::refusal::Refusal;
+use alloc::boxed::Box;
+use alloc::collections::VecDeque;
+use core::cmp::Ordering;
+
+/// Both parts name each member: a rank is found by halving, and a score by the member.
+#[derive(Default)]
+pub struct Sorted {
+    scores: Table<f64>,
+    order: VecDeque<(f64, Box<[u8]>)>,
+}
+
+impl Weight for f64 {
+    const ENTRY: usize = 80;
+
+    fn weight(&self) -> usize {
+        0
+    }
+}
+
+impl Sorted {
+    pub fn len(&self) -> usize {
+        self.order.len()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.order.is_empty()
+    }
+
+    /// What a member takes of the memory.
+    pub const fn weight_of(member: &[u8]) -> usize {
+        2 * (member.len() + f64::ENTRY)
+    }
+
+    pub const fn bytes(&self) -> usize {
+        2 * self.scores.bytes()
+    }
+
+    /// By the members' hashes, for cursors and chance.
+    pub const fn scores(&self) -> &Table<f64> {
+        &self.scores
+    }
+
+    pub fn score(&self, member: &[u8]) -> Option<f64> {
+        self.scores.get(member).copied()
+    }
+
+    pub fn iter(&self) -> impl DoubleEndedIterator<Item = (&[u8], f64)> + ExactSizeIterator {
+        self.order.iter().map(|(score, member)| (&**member, *score))
+    }
+
+    /// The members at these places.
+    pub fn range(
+        &self,
+        places: core::ops::Range<usize>,
+    ) -> impl DoubleEndedIterator<Item = (&[u8], f64)> + ExactSizeIterator {
+        self.order
+            .range(places)
+            .map(|(score, member)| (&**member, *score))
+    }
+
+    pub fn rank(&self, member: &[u8]) -> Option<usize> {
+        Some(self.place(self.score(member)?, member))
+    }
+
+    /// How many members come first, as long as `is_before` is true for them.
+    pub fn count_while(&self, mut is_before: impl FnMut(f64, &[u8]) -> bool) -> usize {
+        self.order
+            .partition_point(|(score, member)| is_before(*score, member))
+    }
+
+    /// Returns the score from before.
+    pub fn insert(&mut self, member: &[u8], score: f64) -> Option<f64> {
+        let old = self.scores.insert(member, score);
+        self.reorder(member, old, Some(score));
+        old
+    }
+
+    /// Begins up to `count` changes, if the budget covers their worst case.
+    pub fn edit<'a>(&'a mut self, count: usize, budget: &'a Budget) -> Result<Editor<'a>, Refusal> {
+        budget.check((count * self.len()).min(2 * self.sort_work()))?;
+        Ok(Editor {
+            sorted: self,
+            budget,
+            moved: 0,
+            needs_sort: false,
+        })
+    }
+
+    const fn sort_work(&self) -> usize {
+        TREE_WORK * self.scores.bytes()
+    }
+
+    /// Updates `order` after a change of `scores`. Returns the number of members that had to move.
+    fn reorder(&mut self, member: &[u8], old: Option<f64>, new: Option<f64>) -> usize {
+        if old == new {
+            return 0;
+        }
+        let (mut moved, mut removed) = (0, None);
+        if let Some(score) = old {
+            let index = self.place(score, member);
+            moved += index.min(self.len() - index);
+            removed = self.order.remove(index);
+        }
+        if let Some(score) = new {
+            let index = self.place(score, member);
+            moved += index.min(self.len() - index);
+            let member = removed.map_or_else(|| member.into(), |(_, member)| member);
+            self.order.insert(index, (score, member));
+        }
+        shrink(&mut self.order);
+        moved
+    }
+
+    /// Removes the first member, or the last one.
+    pub fn pop(&mut self, is_last: bool) -> Option<(Box<[u8]>, f64)> {
+        let (score, member) = if is_last {
+            self.order.pop_back()
+        } else {
+            self.order.pop_front()
+        }?;
+        self.scores.remove(&member);
+        shrink(&mut self.order);
+        Some((member, score))
+    }
+
+    pub fn remove_range(&mut self, places: core::ops::Range<usize>) {
+        for (_, member) in self.order.drain(places) {
+            self.scores.remove(&member);
+        }
+        shrink(&mut self.order);
+    }
+
+    /// Where the member stands, or would.
+    fn place(&self, score: f64, member: &[u8]) -> usize {
+        let is_before = |other: &(f64, Box<[u8]>)| match other.0.partial_cmp(&score) {
+            Some(Ordering::Equal) | None => *other.1 < *member,
+            Some(order) => order == Ordering::Less,
+        };
+        self.order.partition_point(is_before)
+    }
+}
+
+/// Changes many members in less than quadratic time.
+///
+/// Each change moves other members. Once that has cost as much as sorting, the order is rebuilt on drop instead.
+pub struct Editor<'a> {
+    sorted: &'a mut Sorted,
+    budget: &'a Budget,
+    moved: usize,
+    needs_sort: bool,
+}
+
+impl Editor<'_> {
+    pub fn score(&self, member: &[u8]) -> Option<f64> {
+        self.sorted.score(member)
+    }
+
+    /// Sets a member's score, or removes the member. Returns its previous score.
+    pub fn set(&mut self, member: &[u8], score: Option<f64>) -> Option<f64> {
+        let old = match score {
+            Some(score) => self.sorted.scores.insert(member, score),
+            None => self.sorted.scores.remove(member),
+        };
+        self.needs_sort |= self.moved > self.sorted.sort_work();
+        if !self.needs_sort {
+            self.moved += self.sorted.reorder(member, old, score);
+        }
+        old
+    }
+}
+
+impl Drop for Editor<'_> {
+    fn drop(&mut self) {
+        self.budget.record(self.moved);
+        if self.needs_sort {
+            self.budget.record(self.sorted.sort_work());
+            let Sorted { scores, order } = &mut *self.sorted;
+            *order = VecDeque::with_capacity(scores.len());
+            order.extend(scores.iter().map(|(member, score)| (*score, member.into())));
+            // No score is NaN.
+            order
+                .make_contiguous()
+                .sort_unstable_by(|a, b| a.partial_cmp(b).unwrap_or(Ordering::Equal));
+        }
+    }
+}

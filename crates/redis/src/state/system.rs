@@ -1,0 +1,229 @@
+//! The system keyspace: the kernel's own tables, which no command can name.
+//!
+//! It is one more database, after those of the clients, so snapshots and expiry cover it. Entries cannot select it: it
+//! changes only through a [`SystemRequest`], whose entry has a flag that sessions never set.
+
+use super::table::Weight;
+use super::value::{Hash, Item, Stored};
+use super::{Keyspace, RestoreError, State};
+use crate::STORE_DATABASES;
+use crate::clients::Clients;
+use crate::entry::{BadEntry, Entry};
+use crate::session::Failure;
+use alloc::boxed::Box;
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::fmt;
+use serde::{Deserialize, Serialize};
+
+/// Index in `State::databases`.
+pub(super) const SYSTEM: usize = STORE_DATABASES;
+
+/// An atomic change of one table, which takes effect only if all its conditions hold.
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[must_use]
+pub struct Update {
+    table: String,
+    conditions: Vec<(String, Condition)>,
+    /// `None` deletes the field.
+    writes: Vec<(String, Option<Vec<u8>>)>,
+    ttl_ms: Option<u64>,
+    is_for_client: bool,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub enum Condition {
+    Absent,
+    Present,
+    Equals(Vec<u8>),
+}
+
+impl Update {
+    pub fn new(table: &str) -> Self {
+        Self {
+            table: table.into(),
+            ..Self::default()
+        }
+    }
+
+    pub fn require(mut self, field: &str, condition: Condition) -> Self {
+        self.conditions.push((field.into(), condition));
+        self
+    }
+
+    pub fn put(mut self, field: &str, value: impl Into<Vec<u8>>) -> Self {
+        self.writes.push((field.into(), Some(value.into())));
+        self
+    }
+
+    pub fn delete(mut self, field: &str) -> Self {
+        self.writes.push((field.into(), None));
+        self
+    }
+
+    /// Deletes the whole table after that time. A restore neither revives nor removes such a table.
+    pub const fn expire_after_ms(mut self, ttl_ms: u64) -> Self {
+        self.ttl_ms = Some(ttl_ms);
+        self
+    }
+
+    /// Marks a change that clients can cause at will, and that therefore must not use up the reserve.
+    pub const fn for_client(mut self) -> Self {
+        self.is_for_client = true;
+        self
+    }
+
+    pub const fn is_empty(&self) -> bool {
+        self.conditions.is_empty() && self.writes.is_empty()
+    }
+}
+
+/// The contents of a system entry, in `postcard`.
+#[derive(Serialize, Deserialize)]
+pub enum SystemRequest {
+    Update {
+        update: Update,
+        /// Bytes that the store may take beyond its quota.
+        reserve: u64,
+    },
+    /// Replaces the clients' data and all tables but one by a backup that was uploaded.
+    Restore {
+        name: i64,
+        bytes: usize,
+        except: String,
+    },
+}
+
+/// `false` if a condition did not hold.
+pub type SystemResult = Result<bool, SystemError>;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum SystemError {
+    Full,
+    TooLong,
+    Unavailable(Failure),
+    Backup(RestoreError),
+}
+
+impl fmt::Display for SystemError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Full => {
+                f.write_str("the store and its reserve are full; delete keys, objects or services")
+            }
+            Self::TooLong => f.write_str("the change is too large for the store"),
+            Self::Unavailable(failure) => f.write_str(failure.text()),
+            Self::Backup(error) => error.fmt(f),
+        }
+    }
+}
+
+impl State {
+    /// A table and the number of its last change. An empty table does not exist.
+    pub fn table(&self, name: &str) -> Option<(u64, &Hash)> {
+        let item = match self.is_migrated {
+            true => self.databases[SYSTEM].get(name.as_bytes(), self.clock),
+            false => self.legacy_table(name),
+        }?;
+        Some((item.version, Hash::of(&item.value)?))
+    }
+
+    pub fn table_names(&self) -> impl Iterator<Item = &str> {
+        let tables = self.databases[SYSTEM].items().iter();
+        tables.filter_map(|(name, _)| str::from_utf8(name).ok())
+    }
+
+    pub(super) fn apply_system(
+        &mut self,
+        entry: &Entry<'_>,
+        clients: &mut Clients,
+    ) -> Result<SystemResult, BadEntry> {
+        Ok(match entry.system_request()? {
+            SystemRequest::Update { update, reserve } => {
+                self.update(update, entry.stamp.quota, reserve)
+            }
+            SystemRequest::Restore { .. } if self.is_split() => {
+                Err(SystemError::Backup(RestoreError::Interrupted))
+            }
+            SystemRequest::Restore {
+                name,
+                bytes,
+                except,
+            } => self
+                .restore((name, bytes), (entry.stamp.quota, entry.version), clients)
+                .map(|tables| {
+                    self.replace_tables(tables, &except);
+                    true
+                })
+                .map_err(SystemError::Backup),
+        })
+    }
+
+    fn update(&mut self, update: Update, quota: u64, reserve: u64) -> SystemResult {
+        let table = self.table(&update.table);
+        let old = |field: &str| {
+            table
+                .and_then(|it| it.1.get(field.as_bytes()))
+                .map(|it| &**it)
+        };
+        let holds = |(field, condition): &(String, Condition)| match condition {
+            Condition::Absent => old(field).is_none(),
+            Condition::Present => old(field).is_some(),
+            Condition::Equals(value) => old(field) == Some(value.as_slice()),
+        };
+        if !update.conditions.iter().all(holds) {
+            return Ok(false);
+        }
+        let (mut added_bytes, mut added_fields) = (0, 0);
+        for (field, new) in &update.writes {
+            let size = |value: &[u8]| (<Box<[u8]>>::ENTRY + field.len() + value.len()) as i64;
+            added_bytes += new.as_deref().map_or(0, size) - old(field).map_or(0, size);
+            added_fields += i64::from(new.is_some()) - i64::from(old(field).is_some());
+        }
+        let share = match (update.is_for_client, added_fields > 0) {
+            (true, true) => reserve / 2,
+            // Freeing space may begin by replacing a record with a longer one.
+            (true, false) => reserve / 4 * 3,
+            (false, _) => reserve,
+        };
+        // Clients can overshoot their quota; that does not come out of the reserve.
+        let clients: usize = self.databases[..SYSTEM].iter().map(Keyspace::bytes).sum();
+        let tables = &mut self.databases[SYSTEM];
+        let used = quota.min(clients as u64) + tables.bytes() as u64;
+        if added_bytes > 0 && used + added_bytes as u64 > quota.saturating_add(share) {
+            return Err(SystemError::Full);
+        }
+        let name = update.table.as_bytes();
+        let changed = tables.change(name, self.clock, |table: &mut Hash| {
+            for (field, value) in update.writes {
+                match value {
+                    Some(value) => table.insert(field.as_bytes(), value.into()),
+                    None => table.remove(field.as_bytes()),
+                };
+            }
+            Ok(())
+        });
+        if let Some(ttl_ms) = update.ttl_ms {
+            tables.set_expiry(name, self.clock.saturating_add(ttl_ms));
+        }
+        Ok(changed.is_ok())
+    }
+
+    fn replace_tables(&mut self, restored: Keyspace, except: &str) {
+        let is_replaced =
+            |name: &[u8], item: &Item| item.expires == Item::NEVER && name != except.as_bytes();
+        let tables = &mut self.databases[SYSTEM];
+        let old = tables
+            .items()
+            .iter()
+            .filter(|(name, item)| is_replaced(name, item));
+        for name in old.map(|(name, _)| name.to_vec()).collect::<Vec<_>>() {
+            tables.remove(&name);
+        }
+        for (name, item) in restored.items.into_entries() {
+            if is_replaced(&name, &item) && Hash::of(&item.value).is_some() {
+                tables.put(&name, item.value, item.expires);
+            }
+        }
+    }
+}

@@ -1,0 +1,244 @@
+//! A map that a cursor can walk: entries stand in the order of hashes.
+//!
+//! So `SCAN` needs no memory on any node: the cursor is the hash of what comes next, on every node and connection, and
+//! what is there all the time is returned, whatever is added or removed meanwhile.
+
+use crate::budget::VISIT_WORK;
+use alloc::boxed::Box;
+use alloc::collections::BTreeMap;
+use core::borrow::Borrow;
+use core::cmp::Ordering;
+use core::ops::Bound;
+use rayos_base::prng::Prng;
+
+/// Clients in JavaScript keep cursors in numbers that are exact up to 53 bits.
+const PLACE_BITS: u32 = 48;
+/// Up to this length a random entry is found by counting, which is exactly fair.
+const COUNTED_MAX: usize = 1024;
+/// In longer tables, one of so many behind a random place: how far that is from its neighbours matters little then.
+const SPREAD: u64 = 64;
+
+/// What a value takes of the memory that the data may use; it must be the same on all nodes.
+pub trait Weight {
+    /// Of the map for each entry, and of two allocations.
+    const ENTRY: usize;
+    /// Beside that.
+    fn weight(&self) -> usize;
+}
+
+/// Where a name stands: a hash of 48 bits.
+pub fn place(name: &[u8]) -> u64 {
+    let start = 0x9e37_79b9_7f4a_7c15 ^ name.len() as u64;
+    let hash = name.chunks(8).fold(start, |hash, chunk| {
+        let mut word = [0; 8];
+        word[..chunk.len()].copy_from_slice(chunk);
+        let mixed = hash.rotate_left(23) ^ u64::from_le_bytes(word);
+        let product = u128::from(mixed) * 0xd6e8_feb8_6659_fd93;
+        product as u64 ^ (product >> 64) as u64
+    });
+    hash >> (64 - PLACE_BITS)
+}
+
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Name {
+    place: u64,
+    bytes: Box<[u8]>,
+}
+
+/// A name that is looked for, without a copy of it.
+struct Sought<'a> {
+    place: u64,
+    bytes: &'a [u8],
+}
+
+/// What both have in common, so that the map can compare them.
+trait Placed {
+    fn key(&self) -> (u64, &[u8]);
+}
+
+impl Placed for Name {
+    fn key(&self) -> (u64, &[u8]) {
+        (self.place, &self.bytes)
+    }
+}
+
+impl Placed for Sought<'_> {
+    fn key(&self) -> (u64, &[u8]) {
+        (self.place, self.bytes)
+    }
+}
+
+impl Ord for dyn Placed + '_ {
+    fn cmp(&self, other: &Self) -> Ordering {
+        self.key().cmp(&other.key())
+    }
+}
+
+impl PartialOrd for dyn Placed + '_ {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl PartialEq for dyn Placed + '_ {
+    fn eq(&self, other: &Self) -> bool {
+        self.key() == other.key()
+    }
+}
+
+impl Eq for dyn Placed + '_ {}
+
+impl<'a> Borrow<dyn Placed + 'a> for Name {
+    fn borrow(&self) -> &(dyn Placed + 'a) {
+        self
+    }
+}
+
+impl<'a> Sought<'a> {
+    fn new(bytes: &'a [u8]) -> Self {
+        let place = place(bytes);
+        Self { place, bytes }
+    }
+}
+
+pub struct Table<V> {
+    entries: BTreeMap<Name, V>,
+    bytes: usize,
+}
+
+impl<V> Default for Table<V> {
+    fn default() -> Self {
+        Self {
+            entries: BTreeMap::new(),
+            bytes: 0,
+        }
+    }
+}
+
+impl<V: Weight> Table<V> {
+    pub fn len(&self) -> usize {
+        self.entries.len()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.entries.is_empty()
+    }
+
+    /// What it takes of the memory that the data may use.
+    pub const fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub fn get(&self, name: &[u8]) -> Option<&V> {
+        self.entries.get(&Sought::new(name) as &dyn Placed)
+    }
+
+    pub fn contains(&self, name: &[u8]) -> bool {
+        self.get(name).is_some()
+    }
+
+    /// Returns what was there before.
+    pub fn insert(&mut self, name: &[u8], value: V) -> Option<V> {
+        let sought = Sought::new(name);
+        self.bytes += value.weight();
+        if let Some(old) = self.entries.get_mut(&sought as &dyn Placed) {
+            self.bytes -= old.weight();
+            return Some(core::mem::replace(old, value));
+        }
+        self.bytes += name.len() + V::ENTRY;
+        let name = Name {
+            place: sought.place,
+            bytes: name.into(),
+        };
+        self.entries.insert(name, value)
+    }
+
+    pub fn remove(&mut self, name: &[u8]) -> Option<V> {
+        let old = self.entries.remove(&Sought::new(name) as &dyn Placed)?;
+        self.bytes -= name.len() + V::ENTRY + old.weight();
+        Some(old)
+    }
+
+    /// Only for a table that is being freed: its size is not counted any more.
+    pub fn remove_first(&mut self) {
+        self.entries.pop_first();
+    }
+
+    pub fn change<R>(&mut self, name: &[u8], act: impl FnOnce(&mut V) -> R) -> Option<R> {
+        let value = self.entries.get_mut(&Sought::new(name) as &dyn Placed)?;
+        let before = value.weight();
+        let result = act(value);
+        self.bytes = self.bytes - before + value.weight();
+        Some(result)
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = (&[u8], &V)> {
+        self.entries
+            .iter()
+            .map(|(name, value)| (&*name.bytes, value))
+    }
+
+    pub fn into_entries(self) -> impl Iterator<Item = (Box<[u8]>, V)> {
+        self.entries
+            .into_iter()
+            .map(|(name, value)| (name.bytes, value))
+    }
+
+    /// The entries from a place on, each with its place.
+    pub fn from(&self, place: u64) -> impl Iterator<Item = (u64, &[u8], &V)> {
+        let first = Sought { place, bytes: b"" };
+        let range = (Bound::Included(&first as &dyn Placed), Bound::Unbounded);
+        let entries = self.entries.range::<dyn Placed, _>(range);
+        entries.map(|(name, value)| (name.place, &*name.bytes, value))
+    }
+
+    /// Visits some `count` entries from `cursor` on; returns where the next ones begin, 0 at the end.
+    pub fn scan<'a>(
+        &'a self,
+        cursor: u64,
+        count: usize,
+        visit: &mut dyn FnMut(&'a [u8], &'a V),
+    ) -> u64 {
+        let mut last = None;
+        for (visited, (place, name, value)) in self.from(cursor).enumerate() {
+            // Entries of the same place must come together.
+            if visited >= count && last != Some(place) {
+                return place;
+            }
+            last = Some(place);
+            visit(name, value);
+        }
+        0
+    }
+
+    /// The average work of `pick`, at most.
+    pub fn pick_work(&self) -> usize {
+        VISIT_WORK * self.len().min(COUNTED_MAX) / 2
+    }
+
+    /// One of the entries by chance.
+    pub fn pick(&self, prng: &mut Prng) -> Option<(&[u8], &V)> {
+        if self.len() <= COUNTED_MAX {
+            return self.iter().nth(prng.below(self.len() as u64) as usize);
+        }
+        let from = prng.below(1 << PLACE_BITS);
+        let entries = self.from(from).map(|(_, name, value)| (name, value));
+        entries.chain(self.iter()).nth(prng.below(SPREAD) as usize)
+    }
+
+    /// `count` different entries by chance, or all if there are no more.
+    pub fn sample<'a>(
+        &'a self,
+        count: usize,
+        prng: &'a mut Prng,
+    ) -> impl Iterator<Item = (&'a [u8], &'a V)> {
+        let mut left = self.len() as u64;
+        let mut wanted = left.min(count as u64);
+        self.iter().filter(move |_| {
+            let is_taken = prng.below(left) < wanted;
+            left -= 1;
+            wanted -= u64::from(is_taken);
+            is_taken
+        })
+    }
+}

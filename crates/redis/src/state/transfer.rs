@@ -1,0 +1,147 @@
+//! Keys move between shards: freeze, export, import, adopt, release.
+//!
+//! Invariant: at most one shard serves a block. A step of a transfer that has ended here changes nothing.
+
+use super::snapshot::write_item;
+use super::{Restore, State};
+use crate::STORE_DATABASES;
+use crate::entry::BadEntry;
+use crate::sharding::{Answer, Cursor, Piece, Transfer};
+use alloc::vec::Vec;
+
+/// A piece usually fits into one entry, and takes a short time to find.
+const PIECE_BYTES: usize = 40 * 1024;
+const PIECE_VISITS: usize = 8192;
+
+impl State {
+    /// Appends a key with its value, if it has one.
+    pub fn dump(&self, database: u8, key: &[u8], out: &mut Vec<u8>) {
+        if let Some(item) = self
+            .database(database)
+            .and_then(|keys| keys.get(key, self.clock))
+        {
+            write_item(out, key, item);
+        }
+    }
+
+    /// Stores what `dump` has written, with new versions.
+    pub fn load(&mut self, database: u8, items: &[u8]) -> Result<(), BadEntry> {
+        if items.is_empty() {
+            return Ok(());
+        }
+        let keys = self.databases[..STORE_DATABASES].get_mut(usize::from(database));
+        let (keys, items) = keys.zip(Restore::items(items)).ok_or(BadEntry::Malformed)?;
+        for (key, item) in items.into_entries() {
+            keys.put(&key, item.value, item.expires);
+        }
+        Ok(())
+    }
+
+    fn has_ended(&self, transfer: &Transfer) -> bool {
+        self.shard
+            .as_ref()
+            .is_some_and(|shard| shard.epoch >= transfer.number)
+    }
+
+    /// Stops serving the blocks. They can still change until their prepared transactions have ended.
+    pub(super) fn freeze(&mut self, transfer: &Transfer) -> Answer {
+        if self.has_ended(transfer) {
+            return Answer::Done;
+        }
+        let shard = self.shard();
+        shard.is_moving = true;
+        shard.owned = shard
+            .owned
+            .iter()
+            .filter(|it| !transfer.blocks.has(*it))
+            .collect();
+        match shard.transactions.has_locks_in(&transfer.blocks) {
+            true => Answer::Busy,
+            false => Answer::Done,
+        }
+    }
+
+    pub(super) fn export(&self, transfer: &Transfer, (database, from): Cursor) -> Answer {
+        let mut piece = Piece {
+            database,
+            version: self
+                .databases
+                .iter()
+                .map(|it| it.changes)
+                .max()
+                .unwrap_or(0),
+            clock: self.clock,
+            ..Piece::default()
+        };
+        let entries = self
+            .database(database)
+            .into_iter()
+            .flat_map(|keys| keys.items.from(from));
+        let mut last = None;
+        for (visits, (place, key, item)) in entries.enumerate() {
+            let is_full = visits >= PIECE_VISITS || piece.items.0.len() >= PIECE_BYTES;
+            if last.replace(place) != Some(place) && is_full {
+                return Answer::Exported(piece, Some((database, place)));
+            }
+            if transfer.blocks.has_key(key) {
+                write_item(&mut piece.items.0, key, item);
+            }
+        }
+        let next =
+            (usize::from(database) + 1..STORE_DATABASES).find(|it| !self.databases[*it].is_empty());
+        Answer::Exported(piece, next.map(|next| (next as u8, 0)))
+    }
+
+    pub(super) fn import(
+        &mut self,
+        transfer: &Transfer,
+        piece: &Piece,
+    ) -> Result<Answer, BadEntry> {
+        if self.has_ended(transfer) {
+            return Ok(Answer::Done);
+        }
+        self.shard().is_moving = true;
+        // A prepared `FLUSHALL` must not delete keys that were written after it.
+        if self.shard().transactions.has_locks_in(&transfer.blocks) {
+            return Ok(Answer::Busy);
+        }
+        self.clock = self.clock.max(piece.clock);
+        for keys in &mut self.databases[..STORE_DATABASES] {
+            keys.changes = keys.changes.max(piece.version);
+        }
+        self.load(piece.database, &piece.items.0)?;
+        Ok(Answer::Done)
+    }
+
+    pub(super) fn adopt(&mut self, transfer: &Transfer) -> Answer {
+        if self.maybe_end(transfer) {
+            let shard = self.shard();
+            shard.owned = shard.owned.iter().chain(transfer.blocks.iter()).collect();
+        }
+        Answer::Done
+    }
+
+    pub(super) fn release(&mut self, transfer: &Transfer) -> Answer {
+        if self.maybe_end(transfer) {
+            for keys in &mut self.databases[..STORE_DATABASES] {
+                let gone = keys
+                    .items
+                    .iter()
+                    .filter(|(key, _)| transfer.blocks.has_key(key));
+                for key in gone.map(|(key, _)| key.to_vec()).collect::<Vec<_>>() {
+                    keys.remove(&key);
+                }
+            }
+        }
+        Answer::Done
+    }
+
+    fn maybe_end(&mut self, transfer: &Transfer) -> bool {
+        let is_new = !self.has_ended(transfer);
+        if is_new {
+            let shard = self.shard();
+            (shard.epoch, shard.is_moving) = (transfer.number, false);
+        }
+        is_new
+    }
+}

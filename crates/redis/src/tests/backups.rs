@@ -1,0 +1,188 @@
+//! Backups: they replace all data at once, or nothing.
+
+use super::snapshots::{restore, snapshot};
+use super::{Rig, readable};
+use crate::clients::Clients;
+use crate::state::State;
+use std::format;
+use std::string::String;
+use std::vec::Vec;
+
+const PIECE: usize = 1000;
+
+fn request(words: &[&[u8]]) -> Vec<u8> {
+    let mut bytes = format!("*{}\r\n", words.len()).into_bytes();
+    for word in words {
+        bytes.extend_from_slice(format!("${}\r\n", word.len()).as_bytes());
+        bytes.extend_from_slice(word);
+        bytes.extend_from_slice(b"\r\n");
+    }
+    bytes
+}
+
+fn send(rig: &mut Rig, client: u64, words: &[&[u8]]) -> String {
+    readable(&rig.send(client, &request(words)))
+}
+
+/// Sends all pieces; the last reply, or the first error.
+fn load(rig: &mut Rig, client: u64, backup: &[u8]) -> String {
+    for (index, piece) in backup.chunks(PIECE).enumerate() {
+        let at = format!("{}", index * PIECE);
+        let reply = send(rig, client, &[b"RAYOS.RESTORE", b"7", at.as_bytes(), piece]);
+        if reply != "+OK" {
+            return reply;
+        }
+    }
+    let size = format!("{}", backup.len());
+    send(rig, client, &[b"RAYOS.RESTORE", b"7", size.as_bytes()])
+}
+
+/// Some data of every kind, in two databases.
+fn filled() -> Rig {
+    let mut rig = Rig::new();
+    let client = rig.connect();
+    let value = "x".repeat(5000);
+    send(&mut rig, client, &[b"SET", b"long", value.as_bytes()]);
+    rig.ask(
+        client,
+        "HSET h a 1 b 2\r\nRPUSH l 3 1 2\r\nSADD s x y\r\nZADD z 1.5 m",
+    );
+    rig.ask(client, "SET soon 1 EX 10\r\nSET late 1 EX 1000");
+    rig.ask(client, "SELECT 3\r\nSET other 1");
+    rig
+}
+
+#[test]
+fn a_backup_replaces_the_data_of_another_cluster() {
+    let backup = snapshot(&mut filled().state, PIECE);
+    let mut rig = Rig::new();
+    let (client, watcher) = (rig.connect(), rig.connect());
+    rig.ask(
+        client,
+        "SET old 1\r\nSET late 2\r\nSELECT 5\r\nSET old 1\r\nSELECT 0",
+    );
+    rig.ask(watcher, "WATCH late\r\nMULTI\r\nSET late 3");
+    rig.now_ms += 20_000;
+    assert_eq!(load(&mut rig, client, &backup), ":7");
+    assert_eq!(rig.ask(watcher, "EXEC"), "*-1", "it is another key");
+    let reply = "STRLEN long\r\nHGET h b\r\nLRANGE l 0 -1\r\nSCARD s\r\nZSCORE z m\r\nTTL late";
+    assert_eq!(
+        rig.ask(client, reply),
+        ":5000 $1 2 *3 $1 3 $1 1 $1 2 :2 $3 1.5 :980"
+    );
+    assert_eq!(rig.ask(client, "EXISTS old soon\r\nDBSIZE"), ":0 :6");
+    assert_eq!(
+        rig.ask(client, "SELECT 5\r\nDBSIZE\r\nSELECT 3\r\nGET other"),
+        "+OK :0 +OK $1 1"
+    );
+}
+
+#[test]
+fn a_backup_that_cannot_be_read_changes_nothing() {
+    let backup = snapshot(&mut filled().state, PIECE);
+    let mut rig = Rig::new();
+    let client = rig.connect();
+    rig.ask(client, "SET old 1");
+    let mut damaged = backup.clone();
+    damaged[100] ^= 1;
+    let mut newer = backup.clone();
+    newer[7] = 9;
+    for (bytes, expected) in [
+        (&damaged[..], "-ERR the backup is damaged"),
+        (&newer, "-ERR the backup has version 9; update this node"),
+        (&backup[..500], "-ERR the end of the backup is missing"),
+        (
+            b"a text file, and no backup",
+            "-ERR this is not a backup of the store",
+        ),
+    ] {
+        assert_eq!(load(&mut rig, client, bytes), expected);
+    }
+    rig.quota = rig.state.bytes() + backup.len() as u64 + 100;
+    let reply = load(&mut rig, client, &backup);
+    assert!(
+        reply.starts_with("-ERR the backup and the present data do not fit"),
+        "{reply}"
+    );
+    assert_eq!(rig.ask(client, "DBSIZE\r\nGET old"), ":1 $1 1");
+}
+
+#[test]
+fn the_backup_of_a_full_store_fits_into_it_again() {
+    let mut rig = Rig::new();
+    let client = rig.connect();
+    rig.quota = 44_500;
+    for key in [b"a", b"b", b"c", b"d"] {
+        send(&mut rig, client, &[b"SET", key, &[0; 10_000]]);
+    }
+    assert!(rig.state.bytes() > rig.quota);
+    let backup = snapshot(&mut rig.state, PIECE);
+    rig.ask(client, "FLUSHALL");
+    assert_eq!(load(&mut rig, client, &backup), ":4");
+}
+
+#[test]
+fn a_restore_that_nobody_ends_gives_its_memory_back() {
+    let backup = snapshot(&mut filled().state, PIECE);
+    let mut rig = Rig::new();
+    let client = rig.connect();
+    send(
+        &mut rig,
+        client,
+        &[b"RAYOS.RESTORE", b"7", b"0", &backup[..PIECE]],
+    );
+    assert_eq!(rig.state.bytes(), PIECE as u64);
+    rig.now_ms = rig.state.next_expiry().expect("the leader is to look then");
+    rig.ask(client, "DEL a");
+    assert_eq!((rig.state.bytes(), rig.state.next_expiry()), (0, None));
+    let late = [&b"RAYOS.RESTORE"[..], b"7", b"1000", b"x"];
+    assert!(send(&mut rig, client, &late).starts_with("-ERR another restore has begun"));
+}
+
+#[test]
+fn a_node_that_gets_a_snapshot_in_the_middle_of_a_restore_ends_it_as_the_others() {
+    let backup = snapshot(&mut filled().state, PIECE);
+    let mut rig = filled();
+    let client = rig.connect();
+    rig.log.clear();
+    assert_eq!(load(&mut rig, client, &backup), ":8");
+    let entries = rig.log.len();
+    assert!(entries > 5);
+    for known in 0..entries {
+        let mut node = filled().state;
+        let apply = |node: &mut State, entry| {
+            let _ = node.apply(entry, &mut Clients::default(), None).unwrap();
+        };
+        rig.log[..known]
+            .iter()
+            .for_each(|entry| apply(&mut node, entry));
+        // The snapshot is written while the restore goes on.
+        node.begin_snapshot();
+        let mut rest = rig.log[known..].iter();
+        let mut bytes = Vec::new();
+        while let Some(piece) = node.next_snapshot_piece(PIECE) {
+            bytes.extend_from_slice(&piece);
+            rest.next()
+                .into_iter()
+                .for_each(|entry| apply(&mut node, entry));
+        }
+        let mut node = restore(&bytes, PIECE).unwrap();
+        rig.log[known..]
+            .iter()
+            .for_each(|entry| apply(&mut node, entry));
+        assert!(
+            snapshot(&mut node, PIECE) == snapshot(&mut rig.state, PIECE),
+            "{known}"
+        );
+    }
+}
+
+#[test]
+fn nodes_without_work_limits_stop_instead_of_diverging() {
+    let mut rig = Rig::new();
+    let client = rig.connect();
+    rig.ask(client, "SET a 1\r\nRAYOS.RESTORE 1 0");
+    rig.ask(client, "SET a 1");
+    let versions: Vec<u8> = rig.log.iter().map(|entry| entry[0]).collect();
+    assert_eq!(versions, [5, 5]);
+}

@@ -1,0 +1,133 @@
+//! Random bytes from clients and in entries: every one is answered or refused.
+
+use super::Rig;
+use super::snapshots::{restore, snapshot};
+use crate::commands::GROUPS;
+use rayos_base::prng::Prng;
+use rayos_base::seeds::seeds;
+use std::vec::Vec;
+
+const WORDS: [&str; 24] = [
+    "",
+    "0",
+    "1",
+    "-1",
+    "2",
+    "10",
+    "-9223372036854775808",
+    "9223372036854775807",
+    "1.5",
+    "inf",
+    "-inf",
+    "nan",
+    "a",
+    "b",
+    "c",
+    "*",
+    "(1",
+    "[a",
+    "+",
+    "-",
+    "\r\n",
+    "\0",
+    "NX",
+    "count",
+];
+
+/// A request that is nearly right.
+fn request(prng: &mut Prng) -> Vec<u8> {
+    if prng.one_in(50) {
+        let mut noise = std::vec![0; prng.below(60) as usize];
+        prng.fill(&mut noise);
+        return noise;
+    }
+    let commands: Vec<_> = GROUPS.iter().flat_map(|group| group.commands).collect();
+    let command = commands[prng.below(commands.len() as u64) as usize];
+    let arity = usize::from(command.arity.unsigned_abs());
+    let words = arity
+        + if command.arity < 0 {
+            prng.below(5) as usize
+        } else {
+            0
+        };
+    let mut bytes = std::format!(
+        "*{words}\r\n${}\r\n{}\r\n",
+        command.name.len(),
+        command.name
+    )
+    .into_bytes();
+    for _ in 1..words {
+        let word = WORDS[prng.below(WORDS.len() as u64) as usize];
+        bytes.extend_from_slice(std::format!("${}\r\n{word}\r\n", word.len()).as_bytes());
+    }
+    if prng.one_in(20) {
+        let at = prng.below(bytes.len() as u64) as usize;
+        bytes[at] = prng.below(256) as u8;
+    }
+    bytes
+}
+
+#[test]
+fn whatever_a_client_sends_it_and_others_are_served_for_any_seed() {
+    for seed in seeds(0..3000) {
+        let mut prng = Prng::new(seed);
+        let mut rig = Rig::new();
+        let steady = rig.connect();
+        let mut client = rig.connect();
+        for _ in 0..40 {
+            let bytes = request(&mut prng);
+            rig.send(client, &bytes);
+            rig.now_ms += prng.below(2000);
+            if prng.one_in(10) || rig.sessions[&client].is_closing() {
+                let session = rig.sessions.remove(&client).unwrap();
+                session.close(&mut rig.clients);
+                client = rig.connect();
+            }
+            assert_eq!(rig.ask(steady, "PING"), "+PONG", "seed {seed}");
+        }
+        let bytes = snapshot(&mut rig.state, 500);
+        assert!(
+            snapshot(&mut restore(&bytes, 99).unwrap(), 500) == bytes,
+            "seed {seed}"
+        );
+    }
+}
+
+#[test]
+fn damaged_entries_and_backups_are_refused_or_mean_something() {
+    let mut rig = Rig::new();
+    let client = rig.connect();
+    let mut prng = Prng::new(1);
+    for _ in 0..3000 {
+        rig.send(client, &request(&mut prng));
+        if rig.sessions[&client].is_closing() {
+            rig.sessions
+                .remove(&client)
+                .unwrap()
+                .close(&mut rig.clients);
+            return damage(rig, prng);
+        }
+    }
+    damage(rig, prng);
+}
+
+fn damage(mut rig: Rig, mut prng: Prng) {
+    let backup = snapshot(&mut rig.state, 1000);
+    for original in rig.log.clone().iter().cycle().take(20_000) {
+        let mut entry = original.clone();
+        let at = prng.below(entry.len() as u64) as usize;
+        entry[at] ^= 1 << prng.below(8);
+        entry.truncate(entry.len() - prng.below(2) as usize);
+        let _ = rig
+            .state
+            .apply(&entry, &mut rig.clients, Some(&mut Vec::new()));
+    }
+    for _ in 0..2000 {
+        let mut bytes = backup.clone();
+        for _ in 0..1 + prng.below(3) {
+            let at = prng.below(bytes.len() as u64) as usize;
+            bytes[at] = prng.below(256) as u8;
+        }
+        let _ = restore(&bytes, 1000);
+    }
+}

@@ -1,0 +1,258 @@
+//! Random commands that mean something, most of the time.
+
+use crate::commands::{GROUPS, Run};
+use rayos_base::prng::Prng;
+use std::string::{String, ToString};
+use std::vec::Vec;
+
+/// How the arguments of commands look. Upper case stands for itself, `?` may be missing, `*` comes again, `a|b` is one
+/// of them, `:` joins words.
+const FORMS: &[(&str, &str)] = &[
+    ("get getdel strlen incr decr", "string"),
+    ("set", "string value ?NX|XX ?GET ?EX:time|PX:time|KEEPTTL"),
+    ("setnx getset append", "string value"),
+    ("setex psetex", "string time value"),
+    ("getex", "string ?EX:time|PX:time|PERSIST"),
+    ("mget", "*any"),
+    ("mset msetnx", "*string:value"),
+    ("getrange substr", "string index index"),
+    ("setrange", "string index value"),
+    ("incrby decrby", "string int"),
+    ("set", "number float"),
+    ("incrbyfloat", "number float"),
+    ("del unlink exists touch", "*any"),
+    ("type ttl pttl expiretime pexpiretime persist", "any"),
+    ("rename renamenx", "any any"),
+    ("keys", "pattern"),
+    ("scan", "0 COUNT 10000 ?MATCH:pattern ?TYPE:kind"),
+    ("dbsize", ""),
+    ("flushdb flushall", "?ASYNC|SYNC"),
+    ("expire pexpire", "any time ?NX|XX|GT|LT ?XX|GT"),
+    ("expireat pexpireat", "any moment ?NX|XX|GT|LT"),
+    ("hset hmset", "hash *member:value"),
+    ("hsetnx", "hash member value"),
+    ("hget hexists hstrlen", "hash member"),
+    ("hmget hdel", "hash *member"),
+    ("hgetall hkeys hvals hlen", "hash"),
+    ("hincrby", "hash member int"),
+    ("hset", "ledger *member:float"),
+    ("hincrbyfloat", "ledger member float"),
+    ("hrandfield", "hash 100 ?WITHVALUES"),
+    ("hscan", "hash 0 COUNT 10000 ?MATCH:pattern"),
+    ("lpush rpush lpushx rpushx", "list *member"),
+    ("lpop rpop", "list ?index"),
+    ("llen", "list"),
+    ("lindex", "list index"),
+    ("lrange ltrim", "list index index"),
+    ("lpos", "list member ?RANK:index ?COUNT:index ?MAXLEN:index"),
+    ("lset", "list index member"),
+    ("linsert", "list BEFORE|AFTER member member"),
+    ("lrem", "list index member"),
+    ("lmove", "list list LEFT|RIGHT LEFT|RIGHT"),
+    ("rpoplpush", "list list"),
+    ("lmpop", "2 list list LEFT|RIGHT ?COUNT:index"),
+    ("blpop brpop", "*list 1"),
+    ("blmove", "list list LEFT|RIGHT LEFT|RIGHT 1"),
+    ("brpoplpush", "list list 1"),
+    ("blmpop", "1 2 list list LEFT|RIGHT ?COUNT:index"),
+    ("sadd srem smismember", "set *member"),
+    ("sismember", "set member"),
+    ("scard smembers", "set"),
+    ("spop srandmember", "set 100"),
+    ("smove", "set set member"),
+    ("sunion sinter sdiff", "*set"),
+    ("sunionstore sinterstore sdiffstore", "set *set"),
+    ("sintercard", "2 set set ?LIMIT:index"),
+    ("sscan", "set 0 COUNT 10000 ?MATCH:pattern"),
+    (
+        "zadd",
+        "sorted ?NX|XX|GT|LT ?GT|LT|XX ?CH ?INCR *score:member",
+    ),
+    ("zadd", "even *0:member"),
+    ("zincrby", "sorted float member"),
+    ("zrem zmscore", "sorted *member"),
+    ("zcard", "sorted"),
+    ("zscore zrank zrevrank", "sorted member"),
+    ("zpopmin zpopmax", "sorted ?index"),
+    ("zmpop", "2 sorted sorted MIN|MAX ?COUNT:index"),
+    ("bzpopmin bzpopmax", "*sorted 1"),
+    ("bzmpop", "1 2 sorted sorted MIN|MAX ?COUNT:index"),
+    ("zrandmember", "sorted 100 ?WITHSCORES"),
+    ("zscan", "sorted 0 COUNT 10000 ?MATCH:pattern"),
+    ("zrange", "sorted index index ?REV ?WITHSCORES"),
+    (
+        "zrange",
+        "sorted bound bound BYSCORE ?REV ?LIMIT:index:index ?WITHSCORES",
+    ),
+    (
+        "zrange",
+        "even lex lex BYLEX ?REV ?LIMIT:index:index ?WITHSCORES",
+    ),
+    ("zrevrange", "sorted index index ?WITHSCORES"),
+    (
+        "zrangebyscore zrevrangebyscore",
+        "sorted bound bound ?WITHSCORES ?LIMIT:index:index",
+    ),
+    (
+        "zrangebylex zrevrangebylex",
+        "even lex lex ?LIMIT:index:index",
+    ),
+    ("zcount zremrangebyscore", "sorted bound bound"),
+    ("zlexcount zremrangebylex", "even lex lex"),
+    ("zremrangebyrank", "sorted index index"),
+    ("zrangestore", "sorted sorted index index ?REV"),
+    (
+        "zrangestore",
+        "sorted sorted bound bound BYSCORE ?REV ?LIMIT:index:index",
+    ),
+    (
+        "zunion zinter",
+        "2 sorted sorted|set ?WEIGHTS:float:float ?AGGREGATE:SUM|MIN|MAX ?WITHSCORES",
+    ),
+    ("zdiff", "2 sorted sorted|set ?WITHSCORES"),
+    ("zintercard", "2 sorted sorted|set ?LIMIT:index"),
+    (
+        "zunionstore zinterstore",
+        "sorted 2 sorted sorted|set ?WEIGHTS:float:float",
+    ),
+    ("zdiffstore", "sorted 2 sorted sorted|set"),
+    ("publish", "value value"),
+];
+
+/// Commands on data that are not compared.
+const OTHERS: [(&str, &str); 5] = [
+    ("randomkey", "answers by chance"),
+    ("object", "tells how Redis stores a value"),
+    ("memory", "tells how much that takes"),
+    ("rayos.hswap", "Redis does not have it"),
+    ("rayos.restore", "is not a command of Redis"),
+];
+
+fn word(kind: &str, prng: &mut Prng) -> String {
+    let mut of = |words: &[&str]| words[prng.below(words.len() as u64) as usize].to_string();
+    let kinds = ["string", "hash", "list", "set", "sorted"];
+    match kind {
+        "any" => {
+            let kind = of(&kinds);
+            word(&kind, prng)
+        }
+        _ if kinds.contains(&kind) => {
+            let kind = if prng.one_in(25) { "any" } else { kind };
+            if kind == "any" {
+                word(kind, prng)
+            } else {
+                std::format!("{kind}{}", prng.below(3))
+            }
+        }
+        // The order of members means something only if their scores are the same.
+        "even" => of(&["even0", "even1"]),
+        // Redis rounds sums of large numbers.
+        "number" => of(&["number0", "number1"]),
+        "ledger" => of(&["ledger0", "ledger1"]),
+        "value" => of(&[
+            "",
+            "0",
+            "7",
+            "-12",
+            "1.5",
+            "abc",
+            "some longer text",
+            "9223372036854775807",
+        ]),
+        "member" => of(&["a", "b", "c", "d", "10", "\u{e9}"]),
+        "int" => of(&[
+            "1",
+            "-1",
+            "3",
+            "100",
+            "9223372036854775807",
+            "-9223372036854775808",
+            "1.5",
+            "x",
+        ]),
+        "float" => of(&["1", "-2", "0.5", "1.25", "-0.75", "x", "3"]),
+        "score" => of(&["1", "2", "2", "3", "-1", "0.5", "1.1", "inf", "-inf", "x"]),
+        "index" => of(&[
+            "0", "0", "1", "2", "3", "-1", "-1", "-2", "-100", "100", "x",
+        ]),
+        "bound" => of(&[
+            "-inf", "+inf", "1", "(1", "2", "(2", "0.5", "3", "x", "-inf", "inf",
+        ]),
+        "lex" => of(&["-", "+", "[a", "(a", "[b", "(c", "[d", "-", "+", "a"]),
+        // With two equal timeouts, `GT` and `LT` would depend on whether the clock ticks between them.
+        "time" => match &*of(&["far", "far", "far", "0", "-1", "x", "9223372036854775807"]) {
+            "far" => (1_000_000 * (1 + prng.below(100_000))).to_string(),
+            time => time.to_string(),
+        },
+        "moment" => of(&["4000000000", "5000000000000", "1", "x"]),
+        "pattern" => of(&["*", "s*", "*1", "[a-c]*", "?", "h??h[^0]", "a", "\\a"]),
+        "kind" => of(&["string", "hash", "list", "set", "zset", "none"]),
+        literal => literal.to_string(),
+    }
+}
+
+fn arguments(form: &str, prng: &mut Prng, words: &mut Vec<String>) {
+    for part in form.split_whitespace() {
+        if let Some(part) = part.strip_prefix('?') {
+            if prng.one_in(3) {
+                arguments(part, prng, words);
+            }
+        } else if let Some(part) = part.strip_prefix('*') {
+            for _ in 0..1 + prng.below(4) {
+                arguments(part, prng, words);
+            }
+        } else {
+            let choices: Vec<&str> = part.split('|').collect();
+            // `AGGREGATE:SUM|MIN|MAX` means one aggregate, `EX:time|PX:time` one of two pairs.
+            let choice = choices[prng.below(choices.len() as u64) as usize];
+            let lead = part
+                .split(':')
+                .next()
+                .filter(|lead| *lead == "AGGREGATE" && !choice.starts_with(lead));
+            words.extend(lead.into_iter().map(str::to_string));
+            words.extend(choice.split(':').map(|kind| word(kind, prng)));
+        }
+    }
+}
+
+pub fn command(prng: &mut Prng, is_in_transaction: bool) -> Vec<String> {
+    if prng.one_in(if is_in_transaction { 5 } else { 25 }) {
+        let name = match (is_in_transaction, prng.below(6)) {
+            (false, _) => "MULTI",
+            (true, 0) => "DISCARD",
+            (true, _) => "EXEC",
+        };
+        return Vec::from([name.to_string()]);
+    }
+    loop {
+        let (names, form) = FORMS[prng.below(FORMS.len() as u64) as usize];
+        let names: Vec<&str> = names.split(' ').collect();
+        let name = names[prng.below(names.len() as u64) as usize];
+        let is_rare = name.starts_with("flush") && !prng.one_in(10);
+        let would_wait = name.starts_with('b') && !is_in_transaction;
+        if is_rare || would_wait {
+            continue;
+        }
+        let mut words = Vec::from([name.to_uppercase()]);
+        arguments(form, prng, &mut words);
+        // Without the number of members, some answer by chance.
+        if prng.one_in(40) && !name.contains("rand") && name != "spop" {
+            words.pop();
+        }
+        if !words.is_empty() {
+            return words;
+        }
+    }
+}
+
+#[test]
+fn every_command_on_data_is_compared() {
+    let commands = GROUPS.iter().flat_map(|group| group.commands);
+    for command in commands.filter(|command| !matches!(command.run, Run::Session(_))) {
+        let is_compared = FORMS
+            .iter()
+            .any(|(names, _)| names.split(' ').any(|name| name == command.name));
+        let is_excused = OTHERS.iter().any(|(name, _)| *name == command.name);
+        assert!(is_compared != is_excused, "{}", command.name);
+    }
+}

@@ -1,0 +1,145 @@
+//! The real Redis answers random commands in the same way.
+
+mod answer;
+mod grammar;
+
+use super::Rig;
+use answer::Answer;
+use rayos_base::prng::Prng;
+use rayos_base::seeds::seeds;
+use std::io::{BufRead, BufReader, Write};
+use std::os::unix::net::UnixStream;
+use std::path::PathBuf;
+use std::process::{Child, Command, Stdio};
+use std::string::String;
+use std::time::{Instant, SystemTime};
+use std::vec::Vec;
+
+const COMMANDS: usize = 200;
+
+/// A server without files, which ends with the test.
+struct Server {
+    process: Child,
+    folder: PathBuf,
+}
+
+impl Server {
+    fn start() -> Self {
+        let folder = std::env::temp_dir().join(std::format!("rayos-redis-{}", std::process::id()));
+        std::fs::create_dir_all(&folder).unwrap();
+        let mut command = Command::new("redis-server");
+        command.args([
+            "--port",
+            "0",
+            "--unixsocket",
+            "socket",
+            "--save",
+            "",
+            "--dir",
+        ]);
+        let started = command
+            .arg(&folder)
+            .current_dir(&folder)
+            .stdout(Stdio::piped())
+            .spawn();
+        let mut server = Self {
+            process: started.expect("redis-server is not installed; run cargo xtask doctor"),
+            folder,
+        };
+        let output = BufReader::new(server.process.stdout.take().unwrap());
+        let is_ready = |line: String| line.contains("ready to accept connections");
+        assert!(
+            output.lines().map_while(Result::ok).any(is_ready),
+            "redis-server does not start"
+        );
+        server
+    }
+
+    fn connect(&self) -> BufReader<UnixStream> {
+        BufReader::new(UnixStream::connect(self.folder.join("socket")).unwrap())
+    }
+}
+
+impl Drop for Server {
+    fn drop(&mut self) {
+        let _ = self.process.kill();
+        let _ = self.process.wait();
+        let _ = std::fs::remove_dir_all(&self.folder);
+    }
+}
+
+/// The same client at both servers.
+struct Pair {
+    rig: Rig,
+    client: u64,
+    redis: BufReader<UnixStream>,
+    /// The longest round trip to Redis, which bounds the difference between the two clocks.
+    skew_ms: u64,
+}
+
+impl Pair {
+    /// Returns our answer and that of Redis.
+    fn ask(&mut self, words: &[String]) -> (Answer, Answer) {
+        let mut bytes = std::format!("*{}\r\n", words.len());
+        words
+            .iter()
+            .for_each(|word| bytes += &std::format!("${}\r\n{word}\r\n", word.len()));
+        let sent = Instant::now();
+        self.redis.get_mut().write_all(bytes.as_bytes()).unwrap();
+        let theirs = Answer::read(&mut self.redis);
+        let now = SystemTime::now()
+            .duration_since(SystemTime::UNIX_EPOCH)
+            .unwrap();
+        self.skew_ms = self.skew_ms.max(sent.elapsed().as_millis() as u64);
+        self.rig.now_ms = now.as_millis() as u64;
+        let ours = self.rig.send(self.client, bytes.as_bytes());
+        (Answer::read(&mut &*ours), theirs)
+    }
+}
+
+fn compare(server: &Server, seed: u64) {
+    let mut prng = Prng::new(seed);
+    let mut rig = Rig::new();
+    let client = rig.connect();
+    let redis = server.connect();
+    let mut pair = Pair {
+        rig,
+        client,
+        redis,
+        skew_ms: 0,
+    };
+    let protocol = if seed.is_multiple_of(2) { "2" } else { "3" };
+    pair.ask(&["HELLO".into(), protocol.into()]);
+    pair.ask(&["FLUSHALL".into()]);
+    // The commands behind `MULTI`, whose answers come with `EXEC`.
+    let mut queued = Vec::<String>::new();
+    let mut said = Vec::new();
+    for _ in 0..COMMANDS {
+        let words = grammar::command(&mut prng, !queued.is_empty());
+        let name = words[0].to_lowercase();
+        let (ours, theirs) = pair.ask(&words);
+        said.push(words.join(" "));
+        let is_same = match name.as_str() {
+            "exec" => ours.is_same_list(&theirs, &queued, pair.skew_ms),
+            name => ours.is_same(&theirs, name, pair.skew_ms),
+        };
+        assert!(
+            is_same,
+            "{}\nours:  {ours:?}\nRedis: {theirs:?}",
+            said.join("\n")
+        );
+        match name.as_str() {
+            "exec" | "discard" => queued.clear(),
+            // It answers at once, but stands for an open transaction.
+            "multi" => queued = Vec::from(["multi".into()]),
+            _ if !queued.is_empty() => queued.push(name),
+            _ => {}
+        }
+    }
+}
+
+#[test]
+fn redis_answers_the_same_for_any_seed() {
+    let server = Server::start();
+    seeds(0..500).for_each(|seed| compare(&server, seed));
+}

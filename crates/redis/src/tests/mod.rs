@@ -1,0 +1,151 @@
+//! Tests of the store as a whole.
+
+use crate::clients::{ClientId, Clients};
+use crate::entry::{Stamp, stamp};
+use crate::session::{Need, Session};
+use crate::state::State;
+use rayos_base::token::Token;
+use std::collections::BTreeMap;
+use std::string::{String, ToString};
+use std::vec::Vec;
+
+/// A cluster of one node: every entry is committed at once.
+pub struct Rig {
+    pub state: State,
+    pub clients: Clients,
+    pub sessions: BTreeMap<ClientId, Session>,
+    /// All entries, as another node would get them.
+    pub log: Vec<Vec<u8>>,
+    pub now_ms: u64,
+    pub quota: u64,
+    pub password: Option<Token>,
+    next: ClientId,
+}
+
+/// What a session learns; a macro, because sessions and clients are borrowed beside it.
+macro_rules! node {
+    ($rig:expr) => {
+        &$crate::session::Node {
+            state: &$rig.state,
+            now: rayos_base::time::Instant::from_nanos($rig.now_ms * 1_000_000),
+            now_ms: $rig.now_ms,
+            password: $rig.password.as_ref(),
+            number: 1,
+            port: 6379,
+            replicas: 2,
+            quota: $rig.quota,
+        }
+    };
+}
+
+// Behind the macro, which they use.
+mod backups;
+mod book;
+mod hostile;
+mod interop;
+mod requests;
+mod sessions;
+mod snapshots;
+
+impl Rig {
+    pub fn new() -> Self {
+        Self {
+            state: State::default(),
+            clients: Clients::default(),
+            sessions: BTreeMap::new(),
+            log: Vec::new(),
+            now_ms: 1_700_000_000_000,
+            quota: 64 << 20,
+            password: None,
+            next: 0,
+        }
+    }
+
+    pub fn connect(&mut self) -> ClientId {
+        self.next += 1;
+        let session = Session::new(self.next, &mut self.clients);
+        self.sessions.insert(self.next, session);
+        self.next
+    }
+
+    /// Hands over bytes and returns what all that sends to this client.
+    pub fn send(&mut self, client: ClientId, mut bytes: &[u8]) -> Vec<u8> {
+        let mut output = Vec::new();
+        loop {
+            let session = self.sessions.get_mut(&client).unwrap();
+            let taken = session.step(bytes, node!(self), &mut self.clients);
+            bytes = &bytes[taken..];
+            let is_busy = self.serve(client);
+            let fetched = self.fetch(client);
+            if taken == 0 && !is_busy && fetched.is_empty() {
+                return output;
+            }
+            output.extend_from_slice(&fetched);
+        }
+    }
+
+    /// Does what a session needs; says whether that was something.
+    fn serve(&mut self, client: ClientId) -> bool {
+        let seed = self.log.len() as u64;
+        let session = self.sessions.get_mut(&client).unwrap();
+        match session.need() {
+            None => return false,
+            Some(Need::Read) => session.read(node!(self), seed, &mut self.clients),
+            Some(Need::Write(entry)) => {
+                let mut entry = entry.to_vec();
+                let (now_ms, quota) = (self.now_ms, self.quota);
+                stamp(
+                    &mut entry,
+                    Stamp {
+                        now_ms,
+                        seed,
+                        quota,
+                    },
+                )
+                .unwrap();
+                let executed = self
+                    .state
+                    .apply(&entry, &mut self.clients, Some(session.replies()));
+                session.executed(executed.unwrap(), node!(self), &mut self.clients);
+                self.log.push(entry);
+                self.deliver();
+            }
+        }
+        true
+    }
+
+    fn deliver(&mut self) {
+        let mut told = Vec::new();
+        self.clients.deliver(&mut |client, event| {
+            self.sessions.get_mut(&client).unwrap().on_event(event);
+            told.push(client);
+        });
+        for client in told {
+            self.wake(client);
+        }
+    }
+
+    /// Lets a session go on without new bytes.
+    pub fn wake(&mut self, client: ClientId) {
+        let session = self.sessions.get_mut(&client).unwrap();
+        session.step(b"", node!(self), &mut self.clients);
+        while self.serve(client) {}
+    }
+
+    pub fn fetch(&mut self, client: ClientId) -> Vec<u8> {
+        let session = self.sessions.get_mut(&client).unwrap();
+        let output = session.output().to_vec();
+        session.on_sent(output.len());
+        output
+    }
+
+    /// Sends a line and returns the reply with spaces for line ends.
+    pub fn ask(&mut self, client: ClientId, line: &str) -> String {
+        readable(&self.send(client, &[line.as_bytes(), b"\r\n"].concat()))
+    }
+}
+
+pub fn readable(reply: &[u8]) -> String {
+    let text = String::from_utf8_lossy(reply).replace("\r\n", " ");
+    text.trim_end().to_string()
+}

@@ -1,0 +1,319 @@
+//! Snapshots and backups, also of data that changes while they are written.
+
+use super::Rig;
+use crate::clients::Clients;
+use crate::entry::{Stamp, stamp};
+use crate::session::Need;
+use crate::state::{Restore, RestoreError, State};
+use crate::{STORE_ENTRY_BYTES_MAX, STORE_PARTS_BYTES_MAX};
+use rayos_base::prng::Prng;
+use std::format;
+use std::vec::Vec;
+
+pub fn snapshot(state: &mut State, bytes: usize) -> Vec<u8> {
+    state.begin_snapshot();
+    core::iter::from_fn(|| state.next_snapshot_piece(bytes))
+        .flatten()
+        .collect()
+}
+
+pub fn restore(bytes: &[u8], piece: usize) -> Result<State, RestoreError> {
+    let mut restore = Restore::default();
+    for piece in bytes.chunks(piece) {
+        restore.push(piece)?;
+    }
+    restore.finish()
+}
+
+fn random_command(prng: &mut Prng) -> std::string::String {
+    let (key, value) = (prng.below(60), prng.below(1000));
+    match prng.below(12) {
+        0 => format!("DEL {key}"),
+        1 => format!("EXPIRE {key} {value}"),
+        2..5 => format!("SET {key} {value}"),
+        5 => format!("APPEND {key} {value}"),
+        6 => format!("RENAME {key} {value}"),
+        7 => format!("SELECT {}", key % 3),
+        8 if value < 30 => "FLUSHDB".into(),
+        _ => format!("HSET h{key} {value} {key}"),
+    }
+}
+
+#[test]
+fn a_snapshot_is_the_data_at_its_beginning_whatever_happens_meanwhile() {
+    for seed in 0..200 {
+        let mut prng = Prng::new(seed);
+        let mut rig = Rig::new();
+        let client = rig.connect();
+        for _ in 0..300 {
+            rig.now_ms += 1000;
+            rig.ask(client, &random_command(&mut prng));
+        }
+        let expected = snapshot(&mut rig.state, 1000);
+        rig.state.begin_snapshot();
+        let mut pieces = Vec::new();
+        while let Some(piece) = rig.state.next_snapshot_piece(200) {
+            assert!(piece.len() <= 200);
+            pieces.extend_from_slice(&piece);
+            for _ in 0..prng.below(20) {
+                rig.now_ms += 1000;
+                rig.ask(client, &random_command(&mut prng));
+            }
+        }
+        let mut restored = restore(&pieces, 77).unwrap();
+        assert!(snapshot(&mut restored, 4096) == expected, "seed {seed}");
+    }
+}
+
+#[test]
+fn a_node_that_applies_the_log_or_a_snapshot_has_the_same_data() {
+    let mut prng = Prng::new(1);
+    let mut rig = Rig::new();
+    let client = rig.connect();
+    let mut halfway = State::default();
+    for round in 0..2000 {
+        if round == 1000 {
+            halfway = restore(&snapshot(&mut rig.state, 100), 100).unwrap();
+            rig.log.clear();
+        }
+        rig.now_ms += 1000;
+        rig.ask(client, &random_command(&mut prng));
+    }
+    for entry in &rig.log {
+        // Nobody on that node waits for the replies.
+        let _ = halfway.apply(entry, &mut Clients::default(), None).unwrap();
+    }
+    assert_eq!(halfway.bytes(), rig.state.bytes());
+    assert!(snapshot(&mut halfway, 100) == snapshot(&mut rig.state, 100));
+}
+
+#[test]
+fn a_damaged_backup_is_refused() {
+    let mut rig = Rig::new();
+    let client = rig.connect();
+    rig.ask(client, "SET a 1\r\nHSET h f v");
+    let bytes = snapshot(&mut rig.state, 1 << 20);
+    assert!(restore(&bytes, 1).is_ok());
+    for at in 0..bytes.len() {
+        let mut damaged = bytes.clone();
+        damaged[at] ^= 1;
+        assert!(restore(&damaged, 1 << 20).is_err(), "byte {at}");
+        assert!(restore(&bytes[..at], 1 << 20).is_err(), "cut at {at}");
+    }
+}
+
+#[test]
+fn expired_keys_are_gone_at_once_and_deleted_soon() {
+    let mut rig = Rig::new();
+    let client = rig.connect();
+    let sets: std::string::String = (0..1000)
+        .map(|key| format!("SET {key} 1 EX 10\r\n"))
+        .collect();
+    rig.send(client, sets.as_bytes());
+    assert_eq!(rig.state.next_expiry(), Some(rig.now_ms + 10_000));
+    rig.now_ms += 10_000;
+    assert_eq!(
+        rig.ask(client, "EXISTS 7\r\nDBSIZE\r\nRANDOMKEY"),
+        ":0 :1000 $-1"
+    );
+    for _ in 0..1000 / crate::STORE_EXPIRED_AN_ENTRY + 1 {
+        let mut entry = crate::entry::expire();
+        let now_ms = rig.now_ms;
+        crate::entry::stamp(
+            &mut entry,
+            super::Stamp {
+                now_ms,
+                ..Default::default()
+            },
+        )
+        .unwrap();
+        let _ = rig.state.apply(&entry, &mut rig.clients, None).unwrap();
+    }
+    assert_eq!(rig.ask(client, "DBSIZE"), ":0");
+    assert_eq!((rig.state.next_expiry(), rig.state.bytes()), (None, 0));
+}
+
+#[test]
+fn a_full_memory_refuses_what_needs_more_and_keeps_the_rest_usable() {
+    let mut rig = Rig::new();
+    rig.quota = 100_000;
+    let client = rig.connect();
+    let value = "x".repeat(1000);
+    let replies: Vec<_> = (0..200)
+        .map(|key| rig.ask(client, &format!("SET {key} {value}")))
+        .collect();
+    let refused = replies
+        .iter()
+        .filter(|reply| reply.starts_with("-OOM command not allowed"))
+        .count();
+    assert!((100..130).contains(&refused), "{refused}");
+    assert!(rig.state.bytes() < rig.quota + 2000);
+    assert_eq!(
+        rig.ask(client, "DEL 0 1 2 3\r\nSET a 1\r\nSTRLEN 9"),
+        ":4 +OK :1000"
+    );
+}
+
+#[test]
+fn a_long_command_travels_in_parts_also_through_a_snapshot() {
+    let mut rig = Rig::new();
+    let (client, other) = (rig.connect(), rig.connect());
+    let value = "0123456789".repeat(30_000);
+    let set = format!(
+        "*3\r\n$3\r\nSET\r\n$1\r\na\r\n${}\r\n{value}\r\n",
+        value.len()
+    );
+    rig.ask(other, "SET a short");
+    assert_eq!(rig.send(client, set.as_bytes()), b"+OK\r\n");
+    assert!(
+        rig.log.len() > 5
+            && rig
+                .log
+                .iter()
+                .all(|entry| entry.len() <= STORE_ENTRY_BYTES_MAX)
+    );
+    assert_eq!(
+        rig.ask(other, "GETRANGE a 299990 -1\r\nSTRLEN a"),
+        "$10 0123456789 :300000"
+    );
+    // Another node gets a snapshot while only some parts are there.
+    for known in 1..rig.log.len() {
+        let mut node = State::default();
+        for entry in &rig.log[..known] {
+            let _ = node.apply(entry, &mut rig.clients, None).unwrap();
+        }
+        let mut node = restore(&snapshot(&mut node, 5000), 5000).unwrap();
+        for entry in &rig.log[known..] {
+            let _ = node.apply(entry, &mut rig.clients, None).unwrap();
+        }
+        assert!(
+            snapshot(&mut node, 5000) == snapshot(&mut rig.state, 5000),
+            "{known}"
+        );
+    }
+}
+
+#[test]
+fn parts_that_nobody_completes_make_room_and_a_late_end_is_refused() {
+    let mut rig = Rig::new();
+    let value = "x".repeat(900_000);
+    let set = format!(
+        "*3\r\n$3\r\nSET\r\n$1\r\na\r\n${}\r\n{value}\r\n",
+        value.len()
+    );
+    let mut ends = Vec::new();
+    for _ in 0..10 {
+        // All parts but the last.
+        let client = rig.connect();
+        let session = rig.sessions.get_mut(&client).unwrap();
+        session.step(set.as_bytes(), node!(rig), &mut rig.clients);
+        while let Some(Need::Write(part)) = session.need() {
+            if part.len() < STORE_ENTRY_BYTES_MAX {
+                ends.push((client, part.to_vec()));
+                break;
+            }
+            let mut part = part.to_vec();
+            let quota = 4 * STORE_PARTS_BYTES_MAX as u64;
+            let given = Stamp {
+                quota,
+                ..Stamp::default()
+            };
+            stamp(&mut part, given).unwrap();
+            let executed = rig.state.apply(&part, &mut rig.clients, None).unwrap();
+            session.executed(executed, node!(rig), &mut rig.clients);
+        }
+        assert!(rig.state.bytes() <= STORE_PARTS_BYTES_MAX as u64);
+    }
+    let roomy = Stamp {
+        quota: 4 * STORE_PARTS_BYTES_MAX as u64,
+        ..Stamp::default()
+    };
+    stamp(&mut ends[0].1, roomy).unwrap();
+    let mut replies = ends.iter().map(|(_, end)| {
+        let mut reply = Vec::new();
+        let _ = rig
+            .state
+            .apply(end, &mut rig.clients, Some(&mut reply))
+            .unwrap();
+        reply
+    });
+    assert!(
+        replies
+            .next()
+            .unwrap()
+            .starts_with(b"-ERR too many long commands")
+    );
+    assert!(
+        replies
+            .next_back()
+            .unwrap()
+            .starts_with(b"-OOM command not allowed"),
+        "the stamp has no quota"
+    );
+}
+
+#[test]
+fn long_replies_cut_a_pipeline_at_the_same_place_on_all_nodes() {
+    let mut rig = Rig::new();
+    let client = rig.connect();
+    let value = "x".repeat(50_000);
+    for key in 0..100 {
+        rig.send(
+            client,
+            format!("*3\r\n$3\r\nSET\r\n$2\r\n{key:02}\r\n$50000\r\n{value}\r\n").as_bytes(),
+        );
+    }
+    let before = rig.log.len();
+    let deletes: std::string::String = (0..100)
+        .map(|key| format!("GETDEL {key:02}\r\nPUBLISH a b\r\n"))
+        .collect();
+    assert_eq!(
+        rig.send(client, deletes.as_bytes()).len(),
+        100 * (50_010 + 4)
+    );
+    assert!(rig.log.len() > before + 2);
+    let mut other = State::default();
+    for entry in &rig.log {
+        let _ = other.apply(entry, &mut Clients::default(), None).unwrap();
+    }
+    assert!(snapshot(&mut other, 1000) == snapshot(&mut rig.state, 1000));
+    assert_eq!(other.bytes(), 0);
+}
+
+#[test]
+fn a_cleared_database_is_empty_at_once_and_freed_soon() {
+    let mut rig = Rig::new();
+    let client = rig.connect();
+    let sets: std::string::String = (0..5000).map(|key| format!("SET {key} 1\r\n")).collect();
+    rig.send(client, sets.as_bytes());
+    assert_eq!(rig.ask(client, "FLUSHALL\r\nDBSIZE"), "+OK :0");
+    assert_eq!((rig.state.bytes(), rig.state.next_expiry()), (0, Some(0)));
+    for _ in 0..5 {
+        rig.ask(client, "SET a 1");
+    }
+    assert_eq!(rig.state.next_expiry(), None);
+}
+
+#[test]
+fn long_work_is_cut_and_a_transaction_of_it_ends() {
+    let mut rig = Rig::new();
+    let client = rig.connect();
+    for start in (0..20_000).step_by(500) {
+        let members = (start..start + 500).map(|member| format!(" {member}"));
+        rig.ask(
+            client,
+            &format!("SADD s{}", members.collect::<std::string::String>()),
+        );
+    }
+    let before = rig.log.len();
+    let unions = "SUNIONSTORE t s\r\n".repeat(100);
+    assert_eq!(
+        rig.send(client, unions.as_bytes()).len(),
+        100 * b":20000\r\n".len()
+    );
+    assert!(rig.log.len() > before + 10);
+    rig.ask(client, "MULTI");
+    rig.send(client, unions.as_bytes());
+    let reply = rig.ask(client, "EXEC");
+    assert!(reply.starts_with("*100 :2") && reply.ends_with("this command was not executed"));
+}

@@ -1,0 +1,188 @@
+//! A scenario's target that is a simulated machine.
+
+pub use rayos_testkit::scenario::*;
+
+use crate::disk::{DiskMood, DiskSettings, SimDisk};
+use crate::framed::{Answer, Decoder, Event};
+use crate::machine::Settings;
+use crate::programs;
+use crate::segment::{Faults, Segment};
+use crate::world::World;
+use rayos_base::log::Level;
+use rayos_base::time::Duration;
+use rayos_kernel::subsystem::Machine;
+
+/// Simulated time in which a command must have answered.
+const ANSWER_LIMIT: Duration = Duration::from_secs(60);
+
+pub struct SimTarget {
+    world: World,
+    /// Between the nodes of a cluster.
+    lan: Segment,
+    /// The machine at whose console we are.
+    at: usize,
+    decoders: Vec<Decoder>,
+    unplugged: Vec<SimDisk>,
+}
+
+impl SimTarget {
+    /// Machines as the scenario wants them.
+    pub fn for_scenario(scenario: &Scenario) -> Self {
+        let lan = Segment::new(1);
+        let usual = Settings {
+            command_line: format!("shell=framed {}", scenario.command_line),
+            ..Settings::default()
+        };
+        let alone = Settings {
+            disks: match &scenario.disks_mebibytes[..] {
+                [] => usual.disks.clone(),
+                sizes => sizes.iter().map(|size| DiskSettings::ssd(*size)).collect(),
+            },
+            ..usual
+        };
+        let machines = match scenario.nodes {
+            None => vec![alone],
+            Some(count) => (1..=count).map(|node| member(&alone, node, &lan)).collect(),
+        };
+        Self {
+            lan,
+            at: 0,
+            decoders: machines.iter().map(|_| Decoder::default()).collect(),
+            world: World::new(machines),
+            unplugged: Vec::new(),
+        }
+    }
+
+    /// The next event of that kind; an earlier one of another kind is passed over.
+    fn wait_for<T>(&mut self, mut wanted: impl FnMut(Event) -> Option<T>) -> Option<T> {
+        let mut found = None;
+        let (at, decoder) = (self.at, &mut self.decoders[self.at]);
+        self.world.run_until(ANSWER_LIMIT, |world| {
+            for byte in world.serial(at).take_arrived() {
+                if let Some(event) = decoder.push(byte)
+                    && found.is_none()
+                {
+                    found = wanted(event);
+                }
+            }
+            found.is_some()
+        });
+        found
+    }
+
+    /// A machine by the number of its node.
+    fn node(&self, word: &str) -> Result<usize, String> {
+        let index = word
+            .parse::<usize>()
+            .ok()
+            .and_then(|node| node.checked_sub(1));
+        let index = index.filter(|index| *index < self.decoders.len());
+        index.ok_or_else(|| format!("there is no node {word}"))
+    }
+}
+
+fn member(alone: &Settings, node: u8, lan: &Segment) -> Settings {
+    let own = format!("ip=off node={node} cluster-key=scenario-key-0123456789abcdef0123");
+    Settings {
+        seed: u64::from(node),
+        command_line: format!("{own} {}", alone.command_line),
+        segments: vec![Segment::new(u64::from(node)), lan.clone()],
+        ..alone.clone()
+    }
+}
+
+impl Target for SimTarget {
+    fn run(&mut self, line: &str) -> Result<Answer, String> {
+        self.world.feed(self.at, line.as_bytes());
+        self.world.feed(self.at, b"\n");
+        let answer = self.wait_for(|event| match event {
+            Event::Answer(answer) => Some(answer),
+            _ => None,
+        });
+        answer.ok_or_else(|| "no answer came in 60 s of simulated time".to_string())
+    }
+
+    fn advance(&mut self, span: Duration) -> Result<(), String> {
+        self.world.run_for(span);
+        Ok(())
+    }
+
+    /// `log LEVEL TEXT` writes a record as a driver would; `disk well|failing|silent`
+    /// says how the disk behaves from now on; `unplug` takes the last disk away, and `plug`
+    /// brings it back; `program NAME` puts one of `programs/` on it. In a cluster, `at 2` goes to the console of node 2, `cut 1 2` cuts a
+    /// link and `cut 1>2` one way of it, `heal` mends all, `crash 2` and `restart 2` are a node's power.
+    fn act(&mut self, action: &str) -> Result<(), String> {
+        let words: Vec<&str> = action.splitn(3, ' ').collect();
+        match words[..] {
+            ["log", level, text] => {
+                let level = Level::parse(level).ok_or_else(|| format!("no log level {level}"))?;
+                let now = self.world.now();
+                let log = self.world.machine(0).log();
+                log.write(now, level, "world", format_args!("{text}"));
+                Ok(())
+            }
+            ["at", node] => {
+                self.at = self.node(node)?;
+                Ok(())
+            }
+            ["cut", one, other] => {
+                let (one, other) = (self.node(one)?, self.node(other)?);
+                self.lan.cut(one, other);
+                self.lan.cut(other, one);
+                Ok(())
+            }
+            ["cut", way] => {
+                let (from, to) = way.split_once('>').ok_or("a cut is 1 2 or 1>2")?;
+                self.lan.cut(self.node(from)?, self.node(to)?);
+                Ok(())
+            }
+            ["heal"] => {
+                self.lan.heal();
+                Ok(())
+            }
+            ["delay", millis] => {
+                let millis = millis.parse().map_err(|_| "a delay is a number of ms")?;
+                self.lan.set_faults(Faults {
+                    delay: Duration::from_millis(millis),
+                    ..Faults::default()
+                });
+                Ok(())
+            }
+            ["crash", node] => {
+                self.world.crash(self.node(node)?);
+                Ok(())
+            }
+            ["restart", node] => {
+                self.world.restart(self.node(node)?);
+                Ok(())
+            }
+            ["unplug"] => {
+                self.unplugged.extend(self.world.machine(0).disks.pop());
+                self.world.wake(0);
+                Ok(())
+            }
+            ["plug"] => {
+                let disk = self.unplugged.pop().ok_or("no disk was unplugged")?;
+                self.world.machine(0).disks.push(disk);
+                self.world.wake(0);
+                Ok(())
+            }
+            ["program", name] => {
+                let program = programs::compile(name)?;
+                self.world
+                    .put_file(self.at, &format!("{name}.wasm"), &program)
+            }
+            ["disk", mood] => {
+                let mood = match mood {
+                    "well" => DiskMood::Well,
+                    "failing" => DiskMood::Failing,
+                    "silent" => DiskMood::Silent,
+                    _ => return Err(format!("no disk is ever {mood}")),
+                };
+                self.world.machine(0).disks[0].set_mood(mood);
+                Ok(())
+            }
+            _ => Err(format!("a simulated machine cannot \"{action}\"")),
+        }
+    }
+}

@@ -1,0 +1,18 @@
+//! Addresses, packet buffers, socket traits and congestion control.
+#![cfg_attr(target_os = "none", no_std)]
+#![forbid(unsafe_code)]
+
+extern crate alloc;
+#[macro_use]
+extern crate rayos_base;
+
+pub mod address;
+pub mod carrier;
+pub mod checksum;
+pub mod cubic;
+pub mod datagram;
+pub mod fairness;
+pub mod packet;
+pub mod round_trip;
+mod slow_start;
+pub mod stream;

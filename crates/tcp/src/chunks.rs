@@ -1,0 +1,286 @@
+//! The memory of all buffers: pieces of one size, taken and given back.
+//!
+//! Nobody takes everything: while the connections of one group of addresses have as many
+//! pieces as are free, none of them grows. So one address alone may use half of the memory,
+//! two a third each, and something is always left for the next. Only a ring without any
+//! gets a piece beyond that, lest its connection stand still.
+//!
+//! Short requests and answers lie in slips, of which there is one for each connection: when
+//! all clients speak at once, they need no pieces.
+//! Invariant: a piece is free, or belongs to exactly one ring, or waits for a card to read it.
+
+use crate::crowd::GROUPS;
+use crate::flights::Flight;
+use crate::header::Range;
+use crate::lent::Shelf;
+use crate::slips::Slips;
+use alloc::boxed::Box;
+use alloc::vec::Vec;
+use rayos_base::limits::{
+    TCP_CHUNK_BYTES, TCP_CHUNKS_MAX, TCP_FLIGHTS_MAX, TCP_GAPS_MAX, TCP_RING_CHUNKS_MAX,
+};
+use rayos_base::metric::Usage;
+
+/// The number of a piece, or of a slip.
+pub type Chunk = u16;
+
+/// Connections with long lists at the same time: one for so many pieces.
+const CHUNKS_A_LONG_LIST: usize = 16;
+
+#[derive(Clone, Copy, Default)]
+struct ChunkUse {
+    is_in_ring: bool,
+    /// Frames for which a card has yet to read it.
+    pins: u16,
+}
+
+pub struct Chunks {
+    /// Grows by a piece when no used one is free, so memory is touched when it is needed.
+    bytes: Vec<u8>,
+    free: Vec<Chunk>,
+    /// For each piece that was ever used.
+    uses: Vec<ChunkUse>,
+    slips: Slips,
+    count: usize,
+    used: usize,
+    most: usize,
+    refused: u64,
+    /// Pieces of each group.
+    held: Box<[u16]>,
+    /// Somebody was refused and no piece has come back since; one has.
+    is_wanted: bool,
+    has_news: bool,
+    pub flights: Shelf<Flight>,
+    pub gaps: Shelf<Range>,
+    pub rings: Shelf<Chunk>,
+}
+
+impl Chunks {
+    pub fn new(bytes: usize) -> Self {
+        let count = (bytes / TCP_CHUNK_BYTES).min(TCP_CHUNKS_MAX);
+        let long_lists = count.div_ceil(CHUNKS_A_LONG_LIST);
+        Self {
+            bytes: Vec::with_capacity(count * TCP_CHUNK_BYTES),
+            free: Vec::with_capacity(count),
+            uses: Vec::with_capacity(count),
+            slips: Slips::new(bytes),
+            count,
+            used: 0,
+            most: 0,
+            refused: 0,
+            held: alloc::vec![0; GROUPS].into_boxed_slice(),
+            is_wanted: false,
+            has_news: false,
+            flights: Shelf::new(long_lists, TCP_FLIGHTS_MAX),
+            gaps: Shelf::new(long_lists, TCP_GAPS_MAX),
+            // Both directions of a connection may need one.
+            rings: Shelf::new(2 * long_lists, TCP_RING_CHUNKS_MAX),
+        }
+    }
+
+    /// One more piece for a ring that has `owned`.
+    pub fn take(&mut self, group: u16, owned: usize) -> Option<Chunk> {
+        if self.obtainable(group, owned) == 0 {
+            self.refuse();
+            return None;
+        }
+        let chunk = self.free.pop().unwrap_or_else(|| {
+            let chunk = self.bytes.len() / TCP_CHUNK_BYTES;
+            self.bytes.resize((chunk + 1) * TCP_CHUNK_BYTES, 0);
+            self.uses.push(ChunkUse::default());
+            chunk as Chunk
+        });
+        self.uses[usize::from(chunk)].is_in_ring = true;
+        self.held[usize::from(group)] += 1;
+        self.used += 1;
+        self.most = self.most.max(self.used);
+        Some(chunk)
+    }
+
+    /// Room for so few bytes that they need no piece.
+    pub fn take_slip(&mut self, bytes: usize) -> Option<Chunk> {
+        self.slips.take(bytes)
+    }
+
+    /// What is in a slip moves into a whole piece.
+    pub fn copy(&mut self, slip: Chunk, whole: Chunk) {
+        let start = usize::from(whole) * TCP_CHUNK_BYTES;
+        let bytes = self.slips.get(slip).unwrap_or_default();
+        self.bytes[start..start + bytes.len()].copy_from_slice(bytes);
+    }
+
+    /// Bytes that a ring without memory gets at least.
+    pub const fn slip_bytes(&self) -> usize {
+        self.slips.obtainable_bytes()
+    }
+
+    /// Somebody could not write for want of memory, and is to be asked again.
+    pub const fn refuse(&mut self) {
+        self.refused += 1;
+        self.is_wanted = true;
+    }
+
+    pub fn give_back(&mut self, group: u16, chunk: Chunk) {
+        if !self.slips.give_back(chunk) {
+            invariant!(self.used > 0, "a piece of a buffer was given back twice");
+            self.held[usize::from(group)] -= 1;
+            self.uses[usize::from(chunk)].is_in_ring = false;
+            return self.free_if_unused(chunk.into());
+        }
+        self.has_news |= core::mem::replace(&mut self.is_wanted, false);
+    }
+
+    fn free_if_unused(&mut self, index: usize) {
+        if let ChunkUse {
+            is_in_ring: false,
+            pins: 0,
+        } = self.uses[index]
+        {
+            self.free.push(index as Chunk);
+            self.used -= 1;
+            self.has_news |= core::mem::replace(&mut self.is_wanted, false);
+        }
+    }
+
+    /// A card reads the piece with this address; its ring may have given it back just now.
+    pub fn pin(&mut self, address: usize) {
+        let index = self.index_of(address);
+        if let ChunkUse {
+            is_in_ring: false,
+            pins: 0,
+        } = self.uses[index]
+        {
+            self.free.retain(|free| usize::from(*free) != index);
+            self.used += 1;
+        }
+        self.uses[index].pins += 1;
+    }
+
+    pub fn unpin(&mut self, address: usize) {
+        let index = self.index_of(address);
+        self.uses[index].pins -= 1;
+        self.free_if_unused(index);
+    }
+
+    /// The memory never moves: all of it was reserved at the start.
+    fn index_of(&self, address: usize) -> usize {
+        (address - self.bytes.as_ptr().addr()) / TCP_CHUNK_BYTES
+    }
+
+    /// Has memory come back, once, since somebody was refused?
+    pub const fn take_news(&mut self) -> bool {
+        core::mem::replace(&mut self.has_news, false)
+    }
+
+    pub const fn refused(&self) -> u64 {
+        self.refused
+    }
+
+    /// All bytes of a piece or a slip.
+    pub fn get(&self, chunk: Chunk) -> &[u8] {
+        if let Some(slip) = self.slips.get(chunk) {
+            return slip;
+        }
+        let start = usize::from(chunk) * TCP_CHUNK_BYTES;
+        &self.bytes[start..start + TCP_CHUNK_BYTES]
+    }
+
+    pub fn get_mut(&mut self, chunk: Chunk) -> &mut [u8] {
+        if Slips::has(chunk) {
+            return self.slips.get_mut(chunk);
+        }
+        let start = usize::from(chunk) * TCP_CHUNK_BYTES;
+        &mut self.bytes[start..start + TCP_CHUNK_BYTES]
+    }
+
+    /// Free pieces beyond the eighth that is kept for rings without any.
+    fn spare(&self) -> usize {
+        (self.count - self.used).saturating_sub(self.count / 8)
+    }
+
+    /// Pieces that a ring with `owned` of them would get now, one after the other. An eighth
+    /// of the memory is kept for those that have none.
+    pub fn obtainable(&self, group: u16, owned: usize) -> usize {
+        let held = usize::from(self.held[usize::from(group)]);
+        let free = self.count - self.used;
+        // Each piece that is taken is one more held and one less free.
+        let more = free.saturating_sub(held).div_ceil(2).min(self.spare());
+        match owned {
+            0 => more.max(usize::from(held < 2 * free)),
+            _ => more,
+        }
+    }
+
+    /// Bytes by which one more buffer may grow: a part of what is left, so that many that
+    /// grow at the same time meet before the end.
+    pub fn growth_bytes(&self, group: u16) -> usize {
+        self.obtainable(group, 1).min(self.spare() / 4) * TCP_CHUNK_BYTES
+    }
+
+    #[cfg(test)]
+    pub fn used(&self) -> usize {
+        self.used + self.slips.used()
+    }
+
+    pub fn usage(&self) -> Usage {
+        Usage::of("TCP_CHUNKS_MAX", self.count)
+            .used(self.used as u64)
+            .high_water(self.most as u64)
+            .refused(self.refused)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn take_all(pool: &mut Chunks, group: u16) -> usize {
+        let mut owned = 0;
+        while pool.take(group, owned).is_some() {
+            owned += 1;
+        }
+        owned
+    }
+
+    #[test]
+    fn a_piece_that_a_card_reads_goes_to_nobody_else() {
+        let mut pool = Chunks::new(64 * TCP_CHUNK_BYTES);
+        let read = [0, 1].map(|owned| pool.take(0, owned).unwrap());
+        let addresses = read.map(|chunk| pool.get(chunk)[9..].as_ptr().addr());
+        pool.pin(addresses[0]);
+        for chunk in read {
+            pool.give_back(0, chunk);
+        }
+        pool.pin(addresses[1]);
+        assert!(!read.contains(&pool.take(1, 0).unwrap()));
+        for address in addresses {
+            pool.unpin(address);
+        }
+        assert_eq!(pool.used(), 1);
+        assert!(read.contains(&pool.take(1, 1).unwrap()));
+    }
+
+    #[test]
+    fn one_address_cannot_take_the_memory_of_all() {
+        let mut pool = Chunks::new(64 * TCP_CHUNK_BYTES);
+        assert_eq!(take_all(&mut pool, 1), 32);
+        // More connections of that address get a piece each, up to two thirds of all.
+        let more = (0..100).map(|_| take_all(&mut pool, 1)).sum::<usize>();
+        assert_eq!((more, pool.used()), (11, 43));
+        assert_eq!(take_all(&mut pool, 2), 11);
+        assert_eq!(take_all(&mut pool, 3), 2);
+        // Of the last eighth everybody gets a first piece, and no second one.
+        assert_eq!(take_all(&mut pool, 4), 1);
+        assert_eq!(take_all(&mut pool, 4), 1);
+    }
+
+    #[test]
+    fn who_was_refused_hears_once_that_memory_came_back() {
+        let mut pool = Chunks::new(2 * TCP_CHUNK_BYTES);
+        let chunk = pool.take(0, 0).unwrap();
+        assert!(!pool.take_news());
+        assert_eq!(pool.take(0, 1), None);
+        pool.give_back(0, chunk);
+        assert!(pool.take_news() && !pool.take_news());
+    }
+}

@@ -1,0 +1,330 @@
+//! A segment comes in, and finds whom it is for.
+//!
+//! A connection, one that is half open, the memory of one that is over, a listener, or
+//! nobody.
+
+use crate::Tcp;
+use crate::arrive::reset_for;
+use crate::connection::{Connection, State};
+use crate::flow::{Flow, Place};
+use crate::half_open::HalfOpen;
+use crate::header::{Header, flags};
+use crate::segment::Arrival;
+use crate::sequence::Sequence;
+use crate::types::End;
+use rayos_base::tenant::Tenant;
+use rayos_base::time::Instant;
+use rayos_socket::packet::Endpoint;
+
+impl Tcp {
+    pub fn on_segment(&mut self, now: Instant, arrival: &Arrival<'_>) {
+        self.counters.segments_received += 1;
+        self.now = now;
+        let flow = Flow {
+            tenant: arrival.tenant,
+            local: arrival.local,
+            remote: arrival.remote,
+        };
+        let (Ok(header), false) = (Header::parse(arrival.header), is_nobody(&flow)) else {
+            self.counters.malformed += 1;
+            return;
+        };
+        let hash = self.flows.hash(&flow);
+        match self.place_of(hash, &flow) {
+            Some(Place::Connection(index)) => {
+                let answer = self.with(now, index, |connection, context| {
+                    connection.on_segment(context, &header, arrival.payload)
+                });
+                if let Some(Some(reset)) = answer {
+                    self.replies.push(flow, reset);
+                }
+            }
+            Some(Place::HalfOpen(index)) => {
+                self.on_half_open(now, index, &header, arrival.payload);
+            }
+            Some(Place::TimeWait(index)) => {
+                self.on_time_wait(now, index, &header, arrival.payload);
+            }
+            None => self.on_stranger(now, flow, &header, arrival.payload),
+        }
+    }
+
+    pub(crate) fn place_of(&self, hash: u32, flow: &Flow) -> Option<Place> {
+        self.flows.find(hash, |place| {
+            let other = match place {
+                Place::Connection(index) => self.table.get(index).map(|it| &it.flow),
+                Place::HalfOpen(index) => self.half_opens.get(index).map(|it| &it.flow),
+                Place::TimeWait(index) => self.time_waits.get(index).map(|it| &it.flow),
+            };
+            other == Some(flow)
+        })
+    }
+
+    fn on_stranger(&mut self, now: Instant, flow: Flow, header: &Header, payload: &[u8]) {
+        if header.has(flags::RST) {
+            return;
+        }
+        match self.listeners.find(&flow) {
+            Some(listener) if header.has(flags::ACK) => {
+                self.on_confirmation(now, flow, listener, header, payload);
+            }
+            Some(listener) => {
+                if header.has(flags::SYN) && !header.has(flags::FIN) {
+                    self.on_request(now, flow, listener, header);
+                }
+            }
+            None => {
+                let reset = reset_for(header, payload.len());
+                self.replies.push_to_stranger(now, flow, reset);
+            }
+        }
+    }
+
+    /// A stranger confirms something: an answer that was not remembered, or nothing.
+    fn on_confirmation(
+        &mut self,
+        now: Instant,
+        flow: Flow,
+        listener: u16,
+        header: &Header,
+        payload: &[u8],
+    ) {
+        match self.half_open_of_cookie(now, flow, listener, header) {
+            Some(known) => {
+                self.counters.cookies_accepted += 1;
+                self.admit(now, &known, header, payload);
+            }
+            None => {
+                let reset = reset_for(header, payload.len());
+                self.replies.push_to_stranger(now, flow, reset);
+            }
+        }
+    }
+
+    /// Somebody asks for a connection: it costs little until he has confirmed that it was
+    /// him, and nothing while many ask.
+    fn on_request(&mut self, now: Instant, flow: Flow, listener: u16, header: &Header) {
+        let has_room = self.listeners.get(listener).is_some_and(|it| it.has_room());
+        if !has_room {
+            self.counters.backlog_full += 1;
+            return;
+        }
+        if self.half_opens.is_full() {
+            self.requests_answered += 1;
+            self.answer_by_cookie(now, flow, header);
+            return;
+        }
+        let group = self.secret.group(flow.remote.address);
+        if self.table.is_full() && self.in_the_way(now, group).is_none() {
+            self.counters.connections_refused += 1;
+            return;
+        }
+        let half_open = HalfOpen {
+            flow,
+            listener,
+            request: *header,
+            first_sequence: self.first_sequence(now, &flow),
+            clock_offset: self.clock_offset(&flow),
+            window: self.first_window(group),
+            mtu: 0,
+            sent: now,
+            was_repeated: false,
+            is_due: true,
+            repeats: 0,
+        };
+        if let Some(index) = self.half_opens.insert(half_open) {
+            self.requests_answered += 1;
+            let hash = self.flows.hash(&flow);
+            self.flows.insert(hash, Place::HalfOpen(index));
+            self.to_answer.push(index);
+        }
+    }
+
+    pub(crate) fn drop_half_open(&mut self, index: u16) -> Option<HalfOpen> {
+        let half_open = self.half_opens.remove(index)?;
+        let hash = self.flows.hash(&half_open.flow);
+        self.flows.remove(hash, Place::HalfOpen(index));
+        Some(half_open)
+    }
+
+    fn on_half_open(&mut self, now: Instant, index: u16, header: &Header, payload: &[u8]) {
+        let Some(half_open) = self.half_opens.get_mut(index) else {
+            return;
+        };
+        let next = half_open.request.sequence + 1;
+        if header.has(flags::RST) {
+            if header.sequence == next {
+                self.counters.resets_received += 1;
+                self.drop_half_open(index);
+            }
+            return;
+        }
+        if header.has(flags::SYN) {
+            // The same request again, or a new one: a peer that does not know our answer
+            // resets it, and then its new request is heard.
+            half_open.is_due = true;
+            half_open.was_repeated = true;
+            self.to_answer.push(index);
+            return;
+        }
+        if !header.has(flags::ACK) {
+            return;
+        }
+        let is_old = match (half_open.request.timestamps, header.timestamps) {
+            (Some(first), Some(now)) => {
+                Sequence::new(now.value).is_before(Sequence::new(first.value))
+            }
+            _ => false,
+        };
+        let is_in_window = !header.sequence.is_before(next)
+            && !header
+                .sequence
+                .is_after(next + usize::from(half_open.window));
+        let known = *half_open;
+        if is_old || !is_in_window {
+            self.counters.unacceptable += 1;
+        } else if header.acknowledgement == known.first_sequence + 1 {
+            // Without room the peer takes it for a loss and tries again; so do we.
+            self.admit(now, &known, header, payload);
+        } else {
+            // It may confirm an answer from before there was a place to remember it.
+            self.on_confirmation(now, known.flow, known.listener, header, payload);
+        }
+    }
+
+    /// The peer has confirmed: now it has a connection, if there is room.
+    fn admit(&mut self, now: Instant, half_open: &HalfOpen, header: &Header, payload: &[u8]) {
+        let Some(listener) = self.listeners.get(half_open.listener) else {
+            return;
+        };
+        let (has_room, patience) = (listener.has_room(), listener.patience);
+        if !has_room {
+            self.counters.backlog_full += 1;
+            return;
+        }
+        let flow = half_open.flow;
+        let group = self.secret.group(flow.remote.address);
+        if !self.make_room(now, group) {
+            return;
+        }
+        let hash = self.flows.hash(&flow);
+        let mut connection = Connection::accepted(now, hash, half_open, group);
+        connection.patience = patience;
+        let Some(index) = self.table.insert(connection) else {
+            return;
+        };
+        if let Some(Place::HalfOpen(old)) = self.place_of(hash, &flow) {
+            self.drop_half_open(old);
+        }
+        self.flows.insert(hash, Place::Connection(index));
+        self.guests.enter(group, index);
+        self.counters.connections_accepted += 1;
+        self.maybe_offer(index);
+        let answer = self.with(now, index, |connection, context| {
+            connection.on_segment(context, header, payload)
+        });
+        if let Some(Some(reset)) = answer {
+            self.replies.push(flow, reset);
+        }
+    }
+
+    fn on_time_wait(&mut self, now: Instant, index: u16, header: &Header, payload: &[u8]) {
+        let Some(time_wait) = self.time_waits.get(index).copied() else {
+            return;
+        };
+        if header.has(flags::RST) {
+            // RFC 1337: a late reset must not end the wait.
+            return;
+        }
+        if time_wait.gives_way_to(header) && self.listeners.find(&time_wait.flow).is_some() {
+            self.forget(index);
+            self.on_stranger(now, time_wait.flow, header, payload);
+            return;
+        }
+        if header.sequence_length(payload.len()) > 0 {
+            if header.has(flags::FIN) {
+                self.time_waits.prolong(now, index);
+            }
+            let answer = time_wait.answer(now);
+            self.replies.push_to_stranger(now, time_wait.flow, answer);
+        }
+    }
+
+    /// A router says that packets larger than `mtu` do not get to `remote`. `sequence` is
+    /// that of the segment it quotes; a message about none of ours is ignored.
+    pub fn on_path_mtu(
+        &mut self,
+        now: Instant,
+        tenant: Tenant,
+        local: Endpoint,
+        remote: Endpoint,
+        sequence: u32,
+        mtu: usize,
+    ) {
+        let flow = Flow {
+            tenant,
+            local,
+            remote,
+        };
+        if let Some(index) = self.quoted(&flow, sequence) {
+            self.with(now, index, |connection, _| connection.learn_path(now, mtu));
+        }
+    }
+
+    /// A router or the host says that `remote` cannot be reached; `end` is how a connection
+    /// ends for which that is the answer.
+    pub fn on_unreachable(
+        &mut self,
+        now: Instant,
+        tenant: Tenant,
+        local: Endpoint,
+        remote: Endpoint,
+        sequence: u32,
+        end: End,
+    ) {
+        let flow = Flow {
+            tenant,
+            local,
+            remote,
+        };
+        let Some(index) = self.quoted(&flow, sequence) else {
+            return;
+        };
+        self.with(now, index, |connection, _| {
+            connection.soft_error = Some(end);
+            // An open connection outlives such messages (RFC 5927, section 4); whoever waits
+            // for one to open is told at once (RFC 5461, section 4.1).
+            if matches!(connection.state, State::SynSent { .. }) {
+                connection.end_with(end);
+            }
+        });
+    }
+
+    /// The connection that has just that sequence number on its way: whoever only guesses
+    /// the endpoints does not know it.
+    fn quoted(&self, flow: &Flow, sequence: u32) -> Option<u16> {
+        let hash = self.flows.hash(flow);
+        let Some(Place::Connection(index)) = self.place_of(hash, flow) else {
+            return None;
+        };
+        let connection = self.table.get(index)?;
+        let sequence = Sequence::new(sequence);
+        let sender = &connection.sender;
+        let is_ours = match connection.state.is_opening() {
+            true => sequence == connection.first_sequence,
+            false => !sequence.is_before(sender.first) && sequence.is_before(sender.next),
+        };
+        is_ours.then_some(index)
+    }
+}
+
+/// Ports and addresses that nobody can have.
+fn is_nobody(flow: &Flow) -> bool {
+    let address = flow.remote.address;
+    flow.local.port == 0
+        || flow.remote.port == 0
+        || address.is_unspecified()
+        || address.is_multicast()
+        || flow.local.address.is_multicast()
+        || address == core::net::IpAddr::V4(core::net::Ipv4Addr::BROADCAST)
+}

@@ -1,0 +1,110 @@
+//! Many lists over numbered members, through one table of links.
+//!
+//! Invariant: a member is in one list at most.
+
+use alloc::vec::Vec;
+
+const NOBODY: u16 = u16::MAX;
+
+/// One list; its members are linked in `Links`.
+#[derive(Clone, Copy, Debug)]
+pub struct List {
+    first: u16,
+    last: u16,
+    count: u16,
+}
+
+impl List {
+    pub const EMPTY: Self = Self {
+        first: NOBODY,
+        last: NOBODY,
+        count: 0,
+    };
+
+    pub fn first(&self) -> Option<u16> {
+        (self.count > 0).then_some(self.first)
+    }
+
+    pub const fn count(&self) -> usize {
+        self.count as usize
+    }
+}
+
+#[derive(Clone, Copy)]
+struct Link {
+    before: u16,
+    behind: u16,
+}
+
+pub struct Links(Vec<Link>);
+
+impl Links {
+    /// Memory is touched when a member first needs it.
+    pub fn new(members: usize) -> Self {
+        Self(Vec::with_capacity(members))
+    }
+
+    pub fn append(&mut self, list: &mut List, member: u16) {
+        let index = usize::from(member);
+        let link = Link {
+            before: list.last,
+            behind: NOBODY,
+        };
+        if self.0.len() <= index {
+            self.0.resize(index + 1, link);
+        }
+        self.0[index] = link;
+        match self.0.get_mut(usize::from(list.last)) {
+            Some(last) => last.behind = member,
+            None => list.first = member,
+        }
+        list.last = member;
+        list.count += 1;
+    }
+
+    /// Only a member of that list.
+    pub fn remove(&mut self, list: &mut List, member: u16) {
+        let Link { before, behind } = self.0[usize::from(member)];
+        match self.0.get_mut(usize::from(before)) {
+            Some(link) => link.behind = behind,
+            None => list.first = behind,
+        }
+        match self.0.get_mut(usize::from(behind)) {
+            Some(link) => link.before = before,
+            None => list.last = before,
+        }
+        list.count -= 1;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rayos_base::prng::Prng;
+    use std::collections::VecDeque;
+
+    #[test]
+    fn lists_agree_with_ordinary_queues() {
+        let mut links = Links::new(64);
+        let mut lists = [List::EMPTY; 3];
+        let mut models: [VecDeque<u16>; 3] = Default::default();
+        let mut prng = Prng::new(1);
+        for _ in 0..20_000 {
+            let (member, to) = (prng.below(64) as u16, prng.below(3) as usize);
+            match models.iter().position(|model| model.contains(&member)) {
+                Some(from) => {
+                    links.remove(&mut lists[from], member);
+                    models[from].retain(|other| *other != member);
+                }
+                None => {
+                    links.append(&mut lists[to], member);
+                    models[to].push_back(member);
+                }
+            }
+            for (list, model) in lists.iter().zip(&models) {
+                assert_eq!(list.first(), model.front().copied());
+                assert_eq!(list.count(), model.len());
+            }
+        }
+    }
+}

@@ -1,0 +1,62 @@
+//! Answers that belong to no connection; few, because strangers cause them.
+
+use crate::flow::Flow;
+use crate::header::Header;
+use alloc::collections::VecDeque;
+use rayos_base::limits::{TCP_REPLIES_MAX, TCP_RESETS_A_SECOND};
+use rayos_base::time::{Duration, Instant};
+
+#[derive(Clone, Copy, Debug)]
+pub struct Reply {
+    pub flow: Flow,
+    pub header: Header,
+}
+
+pub struct Replies {
+    pub queue: VecDeque<Reply>,
+    second: Instant,
+    resets: usize,
+    pub dropped: u64,
+}
+
+impl Replies {
+    pub fn new() -> Self {
+        Self {
+            queue: VecDeque::with_capacity(TCP_REPLIES_MAX),
+            second: Instant::ZERO,
+            resets: 0,
+            dropped: 0,
+        }
+    }
+
+    pub fn push(&mut self, flow: Flow, header: Header) {
+        if self.queue.len() < TCP_REPLIES_MAX {
+            self.queue.push_back(Reply { flow, header });
+        } else {
+            self.dropped += 1;
+        }
+    }
+
+    /// The network did not take it. Half of the room is kept for new replies: a flood from
+    /// addresses that nobody has would fill the rest for good.
+    pub fn push_again(&mut self, reply: Reply) {
+        match self.queue.len() < TCP_REPLIES_MAX / 2 {
+            true => self.queue.push_back(reply),
+            false => self.dropped += 1,
+        }
+    }
+
+    /// A reset to somebody we do not know, unless there were enough in this second.
+    pub fn push_to_stranger(&mut self, now: Instant, flow: Flow, header: Header) {
+        if now.since(self.second) >= Duration::from_secs(1) {
+            self.second = now;
+            self.resets = 0;
+        }
+        if self.resets < TCP_RESETS_A_SECOND {
+            self.resets += 1;
+            self.push(flow, header);
+        } else {
+            self.dropped += 1;
+        }
+    }
+}

@@ -1,0 +1,334 @@
+//! Takes connections out of this machine as plain data, and puts them back.
+//!
+//! The peer notices nothing, as long as no segment reaches TCP in between. Bytes behind a gap
+//! are left for the peer to send again, and the congestion window begins anew.
+
+use crate::Tcp;
+use crate::chunks::Chunks;
+use crate::connection::{Connection, Standing, State};
+use crate::context::clock_at;
+use crate::flow::{Flow, Place};
+use crate::half_open::HalfOpen;
+use crate::header::{Header, WINDOW_SHIFT_MAX};
+use crate::receiver::Confirm;
+use crate::ring::Ring;
+use crate::sequence::Sequence;
+use crate::types::{ConnectionId, End};
+use alloc::vec::Vec;
+use rayos_base::limits::TCP_HALF_OPEN_MAX;
+use rayos_base::tenant::Tenant;
+use rayos_base::time::{Duration, Instant};
+use rayos_socket::cubic::Cubic;
+use rayos_socket::packet::Endpoint;
+use rayos_socket::round_trip::WAIT_MAX;
+use serde::{Deserialize, Serialize};
+
+/// Above that of any interface.
+const MTU_MAX: usize = 1 << 20;
+
+/// The states in which a connection can be saved.
+const STATES: [State; 6] = [
+    State::Established,
+    State::FinWait1,
+    State::FinWait2,
+    State::CloseWait,
+    State::Closing,
+    State::LastAck,
+];
+
+#[derive(Serialize, Deserialize)]
+pub struct SavedConnection {
+    ends: (Endpoint, Endpoint),
+    /// In `STATES`.
+    state: usize,
+    is_ours: bool,
+    is_released: bool,
+    has_sack: bool,
+    /// Our clock, and the peer's.
+    timestamps: Option<(u32, u32)>,
+    segment_bytes_peer: usize,
+    mtu: usize,
+    round_trip_ns: Option<u64>,
+    outgoing: Direction,
+    first_unconfirmed: Sequence,
+    has_sent_end: bool,
+    window_told: (Sequence, Sequence),
+    incoming: Direction,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Direction {
+    next: Sequence,
+    /// Those that are not confirmed, or not read.
+    bytes: Vec<u8>,
+    window: usize,
+    window_shift: u8,
+    is_ended: bool,
+}
+
+/// The connections of a port that have no user yet, or none any more.
+#[derive(Default, Serialize, Deserialize)]
+pub struct SavedPort {
+    connections: Vec<SavedConnection>,
+    half_opens: Vec<SavedHalfOpen>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct SavedHalfOpen {
+    ends: (Endpoint, Endpoint),
+    request: Header,
+    first_sequence: Sequence,
+    clock: u32,
+    window: u16,
+    mtu: usize,
+}
+
+const fn flow((local, remote): (Endpoint, Endpoint)) -> Flow {
+    Flow {
+        tenant: Tenant::KERNEL,
+        local,
+        remote,
+    }
+}
+
+/// With which this machine's timestamps go on from `clock`.
+const fn clock_offset(now: Instant, clock: u32) -> u32 {
+    clock.wrapping_sub(clock_at(now, 0))
+}
+
+impl Tcp {
+    /// Forgets the connection without telling the peer. `None` if it is not open; then it stays.
+    pub fn save(&mut self, now: Instant, id: ConnectionId) -> Option<SavedConnection> {
+        self.save_at(now, self.table.index_of(id)?)
+    }
+
+    fn save_at(&mut self, now: Instant, index: u16) -> Option<SavedConnection> {
+        let connection = self.table.get_mut(index)?;
+        let saved = SavedConnection::of(now, connection, &self.pool)?;
+        connection.end_with(End::Aborted);
+        connection.is_released = true;
+        self.settle_ended(index);
+        Some(saved)
+    }
+
+    /// Saves whatever is left at a local endpoint.
+    pub fn save_port(&mut self, now: Instant, local: Endpoint) -> SavedPort {
+        let mut saved = SavedPort::default();
+        for index in self.table.indexes() {
+            if self
+                .table
+                .get(index)
+                .is_some_and(|it| it.flow.local == local)
+            {
+                saved.connections.extend(self.save_at(now, index));
+            }
+        }
+        for index in 0..TCP_HALF_OPEN_MAX as u16 {
+            if self
+                .half_opens
+                .get(index)
+                .is_some_and(|it| it.flow.local == local)
+                && let Some(it) = self.drop_half_open(index)
+            {
+                saved.half_opens.push(SavedHalfOpen {
+                    ends: (local, it.flow.remote),
+                    request: it.request,
+                    first_sequence: it.first_sequence,
+                    clock: clock_at(now, it.clock_offset),
+                    window: it.window,
+                    mtu: it.mtu,
+                });
+            }
+        }
+        saved
+    }
+
+    /// `None` if it is invalid or there is no room for it; the peer then gets a reset.
+    pub fn restore(&mut self, now: Instant, saved: &SavedConnection) -> Option<ConnectionId> {
+        self.now = now;
+        if !saved.is_valid() {
+            return None;
+        }
+        let flow = flow(saved.ends);
+        let (hash, group) = (self.vacate(&flow)?, self.secret.group(flow.remote.address));
+        let connection = saved.without_bytes(now, hash, group)?;
+        let index = self
+            .make_room(now, group)
+            .then(|| self.table.insert(connection))??;
+        self.flows.insert(hash, Place::Connection(index));
+        if !saved.is_ours {
+            self.guests.enter(group, index);
+        }
+        let id = self.table.id(index);
+        let Connection {
+            sender, receiver, ..
+        } = self.table.get_mut(index)?;
+        sender.queued = sender.ring.store(&mut self.pool, 0, &saved.outgoing.bytes);
+        receiver.readable = receiver
+            .ring
+            .store(&mut self.pool, 0, &saved.incoming.bytes);
+        if sender.queued < saved.outgoing.bytes.len()
+            || receiver.readable < saved.incoming.bytes.len()
+        {
+            self.abort(id);
+            self.release(id);
+            return None;
+        }
+        self.look_at(index);
+        Some(id)
+    }
+
+    /// Gives the connections to the listener of their port.
+    pub fn restore_port(&mut self, now: Instant, saved: &SavedPort) {
+        for connection in &saved.connections {
+            self.restore_unused(now, connection);
+        }
+        for half_open in &saved.half_opens {
+            self.restore_half_open(now, half_open);
+        }
+    }
+
+    fn restore_unused(&mut self, now: Instant, saved: &SavedConnection) -> Option<()> {
+        let listener = self.listeners.find(&flow(saved.ends))?;
+        let index = self.restore(now, saved)?.slot() as u16;
+        if saved.is_released {
+            self.let_go(index);
+        } else {
+            let connection = self.table.get_mut(index)?;
+            connection.waits_at = Some(listener);
+            connection.patience = self.listeners.get(listener)?.patience;
+            self.settle(index);
+        }
+        Some(())
+    }
+
+    fn restore_half_open(&mut self, now: Instant, saved: &SavedHalfOpen) -> Option<()> {
+        if saved.request.window_shift > Some(WINDOW_SHIFT_MAX) || saved.mtu > MTU_MAX {
+            return None;
+        }
+        let flow = flow(saved.ends);
+        let hash = self.vacate(&flow)?;
+        let index = self.half_opens.insert(HalfOpen {
+            flow,
+            listener: self.listeners.find(&flow)?,
+            request: saved.request,
+            first_sequence: saved.first_sequence,
+            clock_offset: clock_offset(now, saved.clock),
+            window: saved.window,
+            mtu: saved.mtu,
+            sent: now,
+            was_repeated: true,
+            is_due: true,
+            repeats: 0,
+        })?;
+        self.flows.insert(hash, Place::HalfOpen(index));
+        self.to_answer.push(index);
+        Some(())
+    }
+
+    /// Gives the hash of a flow, unless it is in use. Its address may have been here before.
+    fn vacate(&mut self, flow: &Flow) -> Option<u32> {
+        let hash = self.flows.hash(flow);
+        if let Some(Place::TimeWait(index)) = self.place_of(hash, flow) {
+            self.forget(index);
+        }
+        self.place_of(hash, flow).is_none().then_some(hash)
+    }
+}
+
+fn front_of(ring: &Ring, pool: &Chunks, count: usize) -> Vec<u8> {
+    let mut bytes = Vec::with_capacity(count);
+    while let piece @ [_, ..] = ring.piece(pool, bytes.len(), count - bytes.len()) {
+        bytes.extend_from_slice(piece);
+    }
+    bytes
+}
+
+impl SavedConnection {
+    fn of(now: Instant, connection: &Connection, pool: &Chunks) -> Option<Self> {
+        let Connection {
+            flow,
+            sender,
+            receiver,
+            ..
+        } = connection;
+        Some(Self {
+            ends: (flow.local, flow.remote),
+            state: STATES.iter().position(|it| *it == connection.state)?,
+            is_ours: connection.standing == Standing::Ours,
+            is_released: connection.is_released,
+            has_sack: connection.has_sack,
+            timestamps: connection.timestamps(now).map(|it| (it.value, it.echo)),
+            segment_bytes_peer: connection.segment_bytes_peer,
+            mtu: connection.mtu,
+            round_trip_ns: sender.round_trip.smoothed().map(Duration::as_nanos),
+            outgoing: Direction {
+                next: sender.next,
+                bytes: front_of(&sender.ring, pool, sender.queued),
+                window: sender.window,
+                window_shift: sender.window_shift,
+                is_ended: sender.is_finished,
+            },
+            first_unconfirmed: sender.first,
+            has_sent_end: sender.has_sent_end,
+            window_told: sender.window_told,
+            incoming: Direction {
+                next: receiver.next,
+                bytes: front_of(&receiver.ring, pool, receiver.readable),
+                window: receiver.edge.since(receiver.next),
+                window_shift: receiver.window_shift,
+                is_ended: receiver.is_ended,
+            },
+        })
+    }
+
+    /// Another node has written it.
+    fn is_valid(&self) -> bool {
+        let outgoing = &self.outgoing;
+        let in_flight = outgoing.next.since(self.first_unconfirmed);
+        in_flight <= outgoing.bytes.len() + usize::from(self.has_sent_end)
+            && outgoing.window_shift.max(self.incoming.window_shift) <= WINDOW_SHIFT_MAX
+            && outgoing.window <= usize::from(u16::MAX) << WINDOW_SHIFT_MAX
+            && self.segment_bytes_peer <= usize::from(u16::MAX)
+            && self.mtu <= MTU_MAX
+    }
+
+    fn without_bytes(&self, now: Instant, hash: u32, group: u16) -> Option<Connection> {
+        let (outgoing, incoming, first) = (&self.outgoing, &self.incoming, self.first_unconfirmed);
+        let mut connection =
+            Connection::opening(now, flow(self.ends), hash, first - 1, 0, 0, group);
+        connection.state = *STATES.get(self.state)?;
+        if !self.is_ours {
+            connection.standing = Standing::Guest;
+        }
+        (connection.has_sack, connection.has_timestamps) =
+            (self.has_sack, self.timestamps.is_some());
+        (connection.segment_bytes_peer, connection.mtu) = (self.segment_bytes_peer, self.mtu);
+        if let Some((own, peer)) = self.timestamps {
+            connection.clock_offset = clock_offset(now, own);
+            connection.receiver.start_timestamps(now, peer);
+        }
+        let segment = connection.segment();
+        let Connection {
+            sender, receiver, ..
+        } = &mut connection;
+        receiver.restart(incoming.next, incoming.window);
+        (receiver.window_shift, receiver.confirm) = (incoming.window_shift, Confirm::Now);
+        receiver.is_ended = incoming.is_ended;
+        receiver.end = incoming.is_ended.then(|| incoming.next - 1);
+        (sender.next, sender.last_sent) = (outgoing.next, now);
+        (sender.is_finished, sender.has_sent_end) = (outgoing.is_ended, self.has_sent_end);
+        (sender.window, sender.window_max) = (outgoing.window, outgoing.window);
+        (sender.window_shift, sender.window_told) = (outgoing.window_shift, self.window_told);
+        sender.congestion = Cubic::new(segment);
+        if let Some(nanos) = self.round_trip_ns {
+            sender
+                .round_trip
+                .measured(now, Duration::from_nanos(nanos).min(WAIT_MAX));
+        }
+        if first != sender.next {
+            sender.flights.push(first, sender.next, now, 0);
+        }
+        Some(connection)
+    }
+}

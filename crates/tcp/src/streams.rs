@@ -1,0 +1,181 @@
+//! TCP connections as byte streams, for those who do not care that it is TCP.
+
+use crate::{ListenerId, Options, StateName, Tcp, TcpError};
+use core::net::IpAddr;
+use rayos_base::fixed::Map;
+use rayos_base::limits::TCP_LISTENERS_MAX;
+use rayos_base::tenant::Tenant;
+use rayos_base::time::{Duration, Instant};
+use rayos_socket::packet::Endpoint;
+use rayos_socket::stream::Audience;
+use rayos_socket::stream::{ConnectError, StreamId, StreamState, Streams};
+
+/// The ports of the kernel's own services.
+#[derive(Clone, Default)]
+pub struct ServicePorts {
+    listeners: Map<u16, ListenerId, TCP_LISTENERS_MAX>,
+    /// Without one, all addresses of the node.
+    address: Option<IpAddr>,
+    /// Who hears of connections that come to these ports, or begin here.
+    pub audience: Audience,
+}
+
+impl ServicePorts {
+    /// For a server that asks for `next_news`.
+    pub fn heard_by(audience: Audience) -> Self {
+        Self {
+            audience,
+            ..Self::default()
+        }
+    }
+
+    pub fn at(address: IpAddr) -> Self {
+        Self {
+            address: Some(address),
+            ..Self::default()
+        }
+    }
+
+    pub fn listen(&mut self, tcp: &mut Tcp, port: u16, backlog: usize) -> Result<(), TcpError> {
+        let listener = tcp.listen(Tenant::KERNEL, self.address, port, backlog)?;
+        self.keep(port, listener)
+    }
+
+    /// For a server that answers requests: clients that say nothing cost it nothing, and are
+    /// let go after `patience`.
+    pub fn listen_for_requests(
+        &mut self,
+        tcp: &mut Tcp,
+        port: u16,
+        patience: Duration,
+    ) -> Result<(), TcpError> {
+        let listener = tcp.listen_for_requests(Tenant::KERNEL, self.address, port, patience)?;
+        self.keep(port, listener)
+    }
+
+    pub fn is_open(&self, port: u16) -> bool {
+        self.listeners.get(&port).is_some()
+    }
+
+    fn keep(&mut self, port: u16, listener: ListenerId) -> Result<(), TcpError> {
+        let kept = self.listeners.insert(port, listener);
+        kept.map(|_| ()).map_err(|_| TcpError::ListenersFull)
+    }
+
+    /// Connections that nobody has accepted are broken off.
+    pub fn unlisten(&mut self, tcp: &mut Tcp, port: u16) {
+        if let Some(listener) = self.listeners.remove(&port) {
+            tcp.unlisten(listener);
+        }
+    }
+}
+
+/// Lives for one step of those who use streams.
+pub struct TcpStreams<'a> {
+    pub now: Instant,
+    pub tcp: &'a mut Tcp,
+    pub ports: &'a ServicePorts,
+    /// The address of ours that packets to an address come from.
+    pub source_of: &'a mut dyn FnMut(IpAddr) -> Option<IpAddr>,
+}
+
+impl Streams for TcpStreams<'_> {
+    fn accept(&mut self, port: u16) -> Option<StreamId> {
+        let id = self.tcp.accept(*self.ports.listeners.get(&port)?)?;
+        self.tcp.set_audience(id, self.ports.audience);
+        Some(id)
+    }
+
+    fn park(&mut self, id: StreamId, port: u16) {
+        match self.ports.listeners.get(&port) {
+            Some(listener) => self.tcp.park(id, *listener),
+            None => self.tcp.release(id),
+        }
+    }
+
+    fn next_news(&mut self) -> Option<StreamId> {
+        let event = self.tcp.next_event(self.ports.audience);
+        event.map(|(id, _)| id)
+    }
+
+    fn connect(&mut self, remote: Endpoint) -> Result<StreamId, ConnectError> {
+        let source = (self.source_of)(remote.address).ok_or(ConnectError::Unreachable)?;
+        let tcp = &mut self.tcp;
+        let id = tcp
+            .connect(self.now, Tenant::KERNEL, source, remote)
+            .map_err(|error| match error {
+                TcpError::BadEndpoint => ConnectError::Unreachable,
+                _ => ConnectError::Full,
+            })?;
+        tcp.set_audience(id, self.ports.audience);
+        Ok(id)
+    }
+
+    fn charge_to(&mut self, id: StreamId, client: IpAddr) {
+        self.tcp.charge_to(id, client);
+    }
+
+    fn set_no_delay(&mut self, id: StreamId) {
+        let options = Options {
+            delays_short_segments: false,
+            ..Options::default()
+        };
+        self.tcp.set_options(id, options);
+    }
+
+    fn state(&self, id: StreamId) -> StreamState {
+        let Some(status) = self.tcp.status(id) else {
+            return StreamState::Gone;
+        };
+        match (status.end, status.state) {
+            (Some(_), _) => StreamState::Gone,
+            (None, StateName::SynSent | StateName::SynReceived) => StreamState::Connecting,
+            (None, _) if status.is_end_of_stream => StreamState::Ended,
+            (None, _) => StreamState::Open,
+        }
+    }
+
+    fn failure(&self, id: StreamId) -> Option<&'static str> {
+        self.tcp.status(id)?.end?.error()
+    }
+
+    fn local(&self, id: StreamId) -> Option<Endpoint> {
+        self.tcp.endpoints(id).map(|(local, _)| local)
+    }
+
+    fn remote(&self, id: StreamId) -> Option<Endpoint> {
+        self.tcp.endpoints(id).map(|(_, remote)| remote)
+    }
+
+    fn readable(&self, id: StreamId) -> &[u8] {
+        self.tcp.readable(id)
+    }
+
+    fn consume(&mut self, id: StreamId, count: usize) {
+        self.tcp.consume(id, count);
+    }
+
+    fn write_space(&self, id: StreamId) -> usize {
+        self.tcp.writable(id)
+    }
+
+    fn unconfirmed(&self, id: StreamId) -> usize {
+        self.tcp.unconfirmed(id)
+    }
+
+    fn write(&mut self, id: StreamId, bytes: &[u8]) -> usize {
+        self.tcp.write(id, bytes)
+    }
+
+    fn finish(&mut self, id: StreamId) {
+        self.tcp.shutdown(id);
+    }
+
+    fn abort(&mut self, id: StreamId) {
+        self.tcp.abort(id);
+    }
+
+    fn release(&mut self, id: StreamId) {
+        self.tcp.release(id);
+    }
+}

@@ -1,0 +1,125 @@
+//! The slots of the connections; an id of a former life finds nothing.
+
+use crate::connection::Connection;
+use crate::types::ConnectionId;
+use alloc::vec::Vec;
+
+/// Slots beyond the capacity, for connections that are over and not released yet: who gives
+/// way to a newcomer keeps his slot until his user has heard of it.
+const ENDED_MAX: usize = 128;
+
+struct Slot {
+    generation: u32,
+    connection: Option<Connection>,
+}
+
+pub struct Table {
+    /// Grows when no used slot is free, so memory is touched when it is needed.
+    slots: Vec<Slot>,
+    free: Vec<u16>,
+    capacity: usize,
+    most: usize,
+}
+
+impl Table {
+    pub fn new(connections: usize) -> Self {
+        Self {
+            slots: Vec::with_capacity(connections + ENDED_MAX),
+            free: Vec::with_capacity(connections + ENDED_MAX),
+            capacity: connections,
+            most: 0,
+        }
+    }
+
+    /// Numbers of connections are below this.
+    pub const fn numbers(connections: usize) -> usize {
+        connections + ENDED_MAX
+    }
+
+    pub fn is_full(&self) -> bool {
+        self.used() >= self.capacity
+    }
+
+    pub fn has_slot(&self) -> bool {
+        !self.free.is_empty() || self.slots.len() < self.slots.capacity()
+    }
+
+    pub fn insert(&mut self, connection: Connection) -> Option<u16> {
+        if !self.has_slot() {
+            return None;
+        }
+        let index = self.free.pop().unwrap_or_else(|| {
+            self.slots.push(Slot {
+                generation: 0,
+                connection: None,
+            });
+            (self.slots.len() - 1) as u16
+        });
+        self.slots[usize::from(index)].connection = Some(connection);
+        self.most = self.most.max(self.used());
+        Some(index)
+    }
+
+    pub fn remove(&mut self, index: u16) -> Option<Connection> {
+        let slot = self.slots.get_mut(usize::from(index))?;
+        let connection = slot.connection.take()?;
+        self.renew(index);
+        self.free.push(index);
+        Some(connection)
+    }
+
+    /// Ids that were given out find nothing any more.
+    pub fn renew(&mut self, index: u16) {
+        let slot = &mut self.slots[usize::from(index)];
+        slot.generation = slot.generation.wrapping_add(1);
+    }
+
+    pub fn id(&self, index: u16) -> ConnectionId {
+        ConnectionId::new(u32::from(index), self.slots[usize::from(index)].generation)
+    }
+
+    /// The slot of a connection that still has this id and was not released.
+    pub fn index_of(&self, id: ConnectionId) -> Option<u16> {
+        let slot = self.slots.get(id.slot())?;
+        let is_it = slot.generation == id.generation()
+            && slot
+                .connection
+                .as_ref()
+                .is_some_and(|connection| !connection.is_released);
+        is_it.then_some(id.slot() as u16)
+    }
+
+    pub fn get(&self, index: u16) -> Option<&Connection> {
+        self.slots.get(usize::from(index))?.connection.as_ref()
+    }
+
+    pub fn get_mut(&mut self, index: u16) -> Option<&mut Connection> {
+        self.slots.get_mut(usize::from(index))?.connection.as_mut()
+    }
+
+    pub fn of(&self, id: ConnectionId) -> Option<&Connection> {
+        self.get(self.index_of(id)?)
+    }
+
+    /// All numbers that may be in use.
+    pub const fn indexes(&self) -> core::ops::Range<u16> {
+        0..self.slots.len() as u16
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = (u16, &Connection)> {
+        let slots = self.slots.iter().enumerate();
+        slots.filter_map(|(index, slot)| Some((index as u16, slot.connection.as_ref()?)))
+    }
+
+    pub const fn used(&self) -> usize {
+        self.slots.len() - self.free.len()
+    }
+
+    pub const fn most(&self) -> usize {
+        self.most
+    }
+
+    pub const fn capacity(&self) -> usize {
+        self.capacity
+    }
+}

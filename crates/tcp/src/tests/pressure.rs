@@ -1,0 +1,467 @@
+//! Many peers, some of them greedy: who is served when places are few.
+
+use super::world::{PORT, address};
+use crate::connection::Connection;
+use crate::header::{HEADER_BYTES_MAX, Header, Timestamps, flags};
+use crate::segment::{Arrival, Departure, Route, SegmentSink, SendError};
+use crate::sequence::Sequence;
+use crate::{ConnectionFilter, ConnectionId, Event, ListenerId, StateName, Tcp};
+use core::net::{IpAddr, Ipv4Addr};
+use rayos_base::limits::{TCP_CHUNK_BYTES, TCP_HALF_OPEN_MAX};
+use rayos_base::tenant::Tenant;
+use rayos_base::time::{Duration, Instant};
+use rayos_socket::packet::Endpoint;
+use std::collections::BTreeMap;
+use std::vec::Vec;
+
+const PATIENCE: Duration = Duration::from_secs(30);
+const MILLISECOND: Duration = Duration::from_millis(1);
+
+/// The last segment that each peer was sent.
+#[derive(Default)]
+struct Peers(BTreeMap<Endpoint, Header>);
+
+impl SegmentSink for Peers {
+    fn route(&mut self, _: Tenant, _: Option<IpAddr>, _: IpAddr) -> Option<Route> {
+        Some(Route {
+            source: address(1),
+            mtu: 1500,
+            departure_bytes_max: 1460,
+        })
+    }
+
+    fn send(&mut self, departure: &Departure<'_>) -> Result<(), SendError> {
+        let header = Header::parse(departure.header).unwrap();
+        self.0.insert(departure.remote, header);
+        Ok(())
+    }
+}
+
+struct Server {
+    tcp: Tcp,
+    now: Instant,
+    peers: Peers,
+    listener: ListenerId,
+}
+
+impl Server {
+    fn with_places(connections: usize) -> Self {
+        let mut tcp = Tcp::new([7; 16], connections * 2048);
+        let listener = tcp.listen_for_requests(Tenant::KERNEL, None, PORT, PATIENCE);
+        Self {
+            tcp,
+            now: Instant::from_nanos(1 << 40),
+            peers: Peers::default(),
+            listener: listener.unwrap(),
+        }
+    }
+
+    fn send(&mut self, remote: Endpoint, header: &Header, payload: &[u8]) {
+        let mut buffer = [0; HEADER_BYTES_MAX];
+        let local = Endpoint {
+            address: address(1),
+            port: PORT,
+        };
+        let arrival = Arrival {
+            tenant: Tenant::KERNEL,
+            local,
+            remote,
+            header: header.emit(remote.port, PORT, &mut buffer),
+            payload,
+            is_congestion_marked: false,
+        };
+        self.tcp.on_segment(self.now, &arrival);
+        self.wait(MILLISECOND);
+    }
+
+    fn wait(&mut self, span: Duration) {
+        let end = self.now + span;
+        loop {
+            self.tcp.transmit(self.now, &mut self.peers);
+            self.tcp.assert_consistent();
+            match self.tcp.next_deadline() {
+                Some(next) if next < end => self.now = self.now.max(next),
+                _ => break,
+            }
+        }
+        self.now = end;
+    }
+
+    /// The first segment of a peer; its answer, if there is one.
+    fn ask(&mut self, remote: Endpoint, request: &Header) -> Option<Header> {
+        self.peers.0.remove(&remote);
+        self.send(remote, request, &[]);
+        self.peers.0.get(&remote).copied()
+    }
+
+    /// Answers what the peer was sent last.
+    fn confirm(&mut self, remote: Endpoint, payload: &[u8]) {
+        let theirs = self.peers.0[&remote];
+        let length = theirs.sequence_length(0);
+        let header = Header {
+            sequence: theirs.acknowledgement,
+            acknowledgement: theirs.sequence + length,
+            flags: flags::ACK,
+            window: 0,
+            timestamps: theirs.timestamps.map(|it| Timestamps {
+                value: it.echo + 1,
+                echo: it.value,
+            }),
+            ..Header::default()
+        };
+        self.send(remote, &header, payload);
+    }
+
+    /// Is the peer connected? It opens with no window, as one that will read nothing.
+    fn open(&mut self, remote: Endpoint) -> bool {
+        if self.ask(remote, &request(5)).is_none() {
+            return false;
+        }
+        let before = self.tcp.view().counters.connections_accepted;
+        self.confirm(remote, &[]);
+        self.tcp.view().counters.connections_accepted > before
+    }
+
+    fn accept(&mut self) -> Option<ConnectionId> {
+        self.tcp.accept(self.listener)
+    }
+
+    fn is_open(&self, remote: Endpoint) -> bool {
+        self.tcp
+            .connections()
+            .any(|(_, view)| view.remote == remote)
+    }
+
+    fn was_reset(&self, remote: Endpoint) -> bool {
+        self.peers.0[&remote].has(flags::RST)
+    }
+
+    fn used(&self) -> [u64; 3] {
+        let view = self.tcp.view();
+        [view.connections, view.orphans, view.chunks].map(|usage| usage.used.unwrap())
+    }
+}
+
+fn request(sequence: u32) -> Header {
+    Header {
+        sequence: Sequence::new(sequence),
+        flags: flags::SYN,
+        segment_bytes_max: Some(1460),
+        window_shift: Some(7),
+        is_sack_permitted: true,
+        timestamps: Some(Timestamps { value: 9, echo: 0 }),
+        ..Header::default()
+    }
+}
+
+/// A port of host 1, 2, 3...
+fn peer(host: u32, port: u16) -> Endpoint {
+    Endpoint {
+        address: IpAddr::V4(Ipv4Addr::from_bits(0x0b00_0000 + host)),
+        port: 1000 + port,
+    }
+}
+
+#[test]
+fn ten_thousand_idle_connections_fit_a_gibibyte_and_have_no_buffers() {
+    let mut server = Server::with_places(16 * 1024);
+    for index in 0..10_000_u16 {
+        let remote = peer(u32::from(index % 7), index);
+        let answer = {
+            let arrival = request(5);
+            server.peers.0.clear();
+            deliver(&mut server, remote, &arrival, &[]);
+            server.peers.0[&remote]
+        };
+        let header = Header {
+            sequence: answer.acknowledgement,
+            acknowledgement: answer.sequence + 1,
+            flags: flags::ACK,
+            ..Header::default()
+        };
+        deliver(&mut server, remote, &header, &[]);
+    }
+    server.tcp.assert_consistent();
+    assert_eq!(server.used(), [10_000, 0, 0]);
+    let bytes = size_of::<Connection>();
+    std::println!("an idle connection takes {bytes} bytes");
+    assert!(bytes <= 1280, "{bytes} bytes are too many");
+}
+
+/// Without looking at everything each time.
+fn deliver(server: &mut Server, remote: Endpoint, header: &Header, payload: &[u8]) {
+    let mut buffer = [0; HEADER_BYTES_MAX];
+    let arrival = Arrival {
+        tenant: Tenant::KERNEL,
+        local: Endpoint {
+            address: address(1),
+            port: PORT,
+        },
+        remote,
+        header: header.emit(remote.port, PORT, &mut buffer),
+        payload,
+        is_congestion_marked: false,
+    };
+    server.tcp.on_segment(server.now, &arrival);
+    server.tcp.transmit(server.now, &mut server.peers);
+}
+
+#[test]
+fn a_full_table_takes_the_quietest_place_of_the_greediest_address() {
+    let mut server = Server::with_places(16);
+    assert!((0..15).all(|port| server.open(peer(1, port))));
+    assert!(server.open(peer(2, 0)));
+    // Another address gets a place of the one with most.
+    assert!(server.open(peer(3, 0)) && server.was_reset(peer(1, 0)));
+    assert!(server.is_open(peer(1, 1)) && server.is_open(peer(2, 0)));
+    // The greediest gets no more while all of its own are fresh, and then one of them.
+    assert!(!server.open(peer(1, 20)));
+    server.wait(Duration::from_secs(1));
+    server.confirm(peer(1, 1), b"I am busy");
+    assert!(server.open(peer(1, 21)) && server.was_reset(peer(1, 2)));
+    assert!(server.is_open(peer(1, 1)));
+    let view = server.tcp.view();
+    assert_eq!(view.counters.guests_displaced, 2);
+    assert_eq!(view.counters.connections_refused, 1);
+    assert_eq!(view.connections.refused, Some(3));
+}
+
+#[test]
+fn a_trickle_gives_way_to_its_own_address_and_a_transfer_does_not() {
+    for (bytes, gives_way) in [(1, true), (1000, false)] {
+        let mut server = Server::with_places(16);
+        assert!((0..16).all(|port| server.open(peer(1, port))));
+        let mut accepted = std::vec::Vec::new();
+        for _ in 0..25 {
+            server.wait(Duration::from_millis(50));
+            for port in 0..16 {
+                server.confirm(peer(1, port), &[0; 1000][..bytes]);
+                accepted.extend(server.accept());
+                let id = accepted[usize::from(port)];
+                server.tcp.consume(id, bytes);
+            }
+        }
+        assert_eq!(server.open(peer(1, 20)), gives_way);
+    }
+}
+
+#[test]
+fn a_connection_with_a_user_gives_way_and_its_user_hears_of_it() {
+    let mut server = Server::with_places(4);
+    assert!((0..4).all(|port| server.open(peer(1, port))));
+    server.confirm(peer(1, 0), b"hello");
+    let held = server.accept().unwrap();
+    server.wait(Duration::from_secs(1));
+    for port in 1..4 {
+        server.confirm(peer(1, port), b"x");
+    }
+    assert!(server.open(peer(2, 0)) && server.was_reset(peer(1, 0)));
+    assert!(server.tcp.status(held).unwrap().end.is_some());
+    server.tcp.release(held);
+    assert_eq!(server.used()[0], 4);
+}
+
+#[test]
+fn orphans_are_few_go_first_and_do_not_wait_for_a_closed_window() {
+    let mut server = Server::with_places(32);
+    let release = |server: &mut Server, remote: Endpoint| {
+        assert!(server.open(remote));
+        server.confirm(remote, b"GET /");
+        let id = server.accept().unwrap();
+        assert_eq!(server.tcp.write(id, &[1; 5000]), 5000);
+        server.tcp.release(id);
+    };
+    let all: [_; 6] = core::array::from_fn(|index| peer(1 + index as u32 % 2, index as u16));
+    all.into_iter().for_each(|it| release(&mut server, it));
+    server.wait(MILLISECOND);
+    // An eighth of all places.
+    assert_eq!(server.used(), [4, 4, 4]);
+    assert!(server.was_reset(all[0]) && server.was_reset(all[1]));
+    for port in 0..29 {
+        assert!(server.open(peer(3, port)));
+    }
+    assert_eq!(server.used(), [32, 3, 3]);
+    assert_eq!(server.tcp.view().counters.guests_displaced, 0);
+    // The peers answer each question, and their windows stay closed.
+    for _ in 0..16 {
+        server.wait(Duration::from_secs(1));
+        for remote in all {
+            if server.is_open(remote) {
+                server.confirm(remote, &[]);
+            }
+        }
+    }
+    assert_eq!(server.used()[1..], [0, 0]);
+    assert_eq!(server.tcp.view().counters.orphans_abandoned, 3);
+}
+
+#[test]
+fn a_flood_of_requests_keeps_nobody_out() {
+    let mut server = Server::with_places(64);
+    let flood = |server: &mut Server, from: u32| {
+        for host in 0..2 * TCP_HALF_OPEN_MAX as u32 {
+            deliver(server, peer(100 + from + host, 0), &request(host), &[]);
+        }
+    };
+    flood(&mut server, 0);
+    // The answer comes from 100 ms away, through more of the flood.
+    for (port, has_timestamps) in [(0, true), (1, false)] {
+        let wish = Header {
+            timestamps: request(0).timestamps.filter(|_| has_timestamps),
+            ..request(77)
+        };
+        let answer = server.ask(peer(1, port), &wish).unwrap();
+        assert_eq!(answer.flags, flags::SYN | flags::ACK);
+        assert_eq!(answer.segment_bytes_max, Some(1460));
+        assert_eq!(answer.window_shift.is_some(), has_timestamps);
+        assert_eq!(answer.is_sack_permitted, has_timestamps);
+        server.wait(Duration::from_millis(100));
+        flood(&mut server, 10_000);
+        server.confirm(peer(1, port), b"GET /");
+        let id = server.accept().unwrap();
+        assert_eq!(server.tcp.readable(id), b"GET /");
+        let all = server.tcp.connections();
+        let (_, view) = all.last().unwrap();
+        let segment = if has_timestamps { 1448 } else { 1460 };
+        assert_eq!(
+            (view.state, view.segment_bytes),
+            (StateName::Established, segment)
+        );
+        server.tcp.abort(id);
+        server.tcp.release(id);
+    }
+    assert_eq!(server.tcp.view().counters.cookies_accepted, 2);
+}
+
+#[test]
+fn a_confirmation_that_was_not_asked_for_or_is_old_opens_nothing() {
+    let mut server = Server::with_places(64);
+    for host in 0..TCP_HALF_OPEN_MAX as u32 {
+        deliver(&mut server, peer(100 + host, 0), &request(host), &[]);
+    }
+    let (honest, forger) = (peer(1, 0), peer(1, 1));
+    let answer = server.ask(honest, &request(5)).unwrap();
+    for change in 0..1000 {
+        let forged = Header {
+            sequence: answer.acknowledgement,
+            acknowledgement: answer.sequence + 1 + change,
+            flags: flags::ACK,
+            ..Header::default()
+        };
+        deliver(&mut server, forger, &forged, &[]);
+    }
+    assert!(!server.is_open(forger) && server.was_reset(forger));
+    server.peers.0.insert(honest, answer);
+    server.wait(Duration::from_secs(129));
+    server.confirm(honest, &[]);
+    assert!(!server.is_open(honest) && server.was_reset(honest));
+}
+
+#[test]
+fn a_server_of_requests_hears_of_a_client_that_speaks() {
+    let mut server = Server::with_places(64);
+    let (silent, brief, chatty) = (peer(1, 0), peer(1, 1), peer(1, 2));
+    assert!(
+        [silent, brief, chatty]
+            .into_iter()
+            .all(|it| server.open(it))
+    );
+    assert_eq!(server.accept(), None);
+    server.confirm(chatty, b"GET /");
+    let first = server.accept().unwrap();
+    server.tcp.consume(first, 5);
+    // It comes again when it says more, and nobody can use the old id.
+    let listener = server.listener;
+    server.tcp.park(first, listener);
+    assert_eq!((server.accept(), server.tcp.status(first)), (None, None));
+    let theirs = server.peers.0[&chatty];
+    server.peers.0.insert(chatty, theirs);
+    server.confirm(chatty, b"GET /2");
+    let again = server.accept().unwrap();
+    assert_ne!(first, again);
+    assert_eq!(server.tcp.readable(again), b"GET /2");
+    // Who hangs up without a word is nobody's business.
+    let last = server.peers.0[&brief];
+    let end = Header {
+        sequence: last.acknowledgement,
+        acknowledgement: last.sequence + last.sequence_length(0),
+        flags: flags::ACK | flags::FIN,
+        timestamps: last.timestamps.map(|it| Timestamps {
+            value: it.echo + 2,
+            echo: it.value,
+        }),
+        ..Header::default()
+    };
+    server.send(brief, &end, &[]);
+    server.confirm(brief, &[]);
+    assert!(server.accept().is_none() && !server.is_open(brief));
+    server.wait(PATIENCE);
+    assert_eq!(server.tcp.hung_up(PORT), 1);
+    assert!(server.peers.0[&silent].has(flags::FIN) && server.accept().is_none());
+    server.wait(Duration::from_secs(16));
+    assert_eq!(server.used()[0], 1);
+}
+
+#[test]
+fn who_reads_nothing_leaves_memory_for_others() {
+    let mut server = Server::with_places(256);
+    let places = 256 * 2048 / TCP_CHUNK_BYTES;
+    let mut written = Vec::new();
+    for host in [1, 1, 1, 1, 2] {
+        let remote = peer(host, written.len() as u16);
+        assert!(server.open(remote));
+        server.confirm(remote, b"GET /");
+        let id = server.accept().unwrap();
+        let mut bytes = 0;
+        loop {
+            let count = server.tcp.write(id, &[1; TCP_CHUNK_BYTES]);
+            bytes += count;
+            if count == 0 {
+                break;
+            }
+        }
+        written.push((id, bytes));
+    }
+    let greedy: usize = written[..4].iter().map(|(_, bytes)| bytes).sum();
+    assert!(greedy <= places * 2 / 3 * TCP_CHUNK_BYTES, "{greedy}");
+    assert!(written[4].1 >= 4 * TCP_CHUNK_BYTES, "{written:?}");
+    // Who was refused is asked again once memory has come back.
+    server.wait(MILLISECOND);
+    while server.tcp.write(written[3].0, &[1; TCP_CHUNK_BYTES]) > 0 {}
+    server.tcp.abort(written[0].0);
+    server.tcp.transmit(server.now, &mut server.peers);
+    server.tcp.release(written[0].0);
+    server.tcp.transmit(server.now, &mut server.peers);
+    assert_eq!(server.tcp.next_deadline(), Some(Instant::ZERO));
+    let mut news = core::iter::from_fn(|| server.tcp.next_event(0));
+    assert!(news.any(|it| it == (written[3].0, Event::Writable)));
+}
+
+#[test]
+fn all_clients_are_answered_at_once_though_there_are_fewer_pieces() {
+    let mut server = Server::with_places(64);
+    for port in 0..64 {
+        assert!(server.open(peer(1, port)));
+        server.confirm(peer(1, port), b"PING");
+        let id = server.accept().unwrap();
+        server.tcp.consume(id, 4);
+        assert_eq!(server.tcp.write(id, b"+PONG\r\n"), 7);
+    }
+}
+
+#[test]
+fn connections_are_closed_by_either_end() {
+    let mut server = Server::with_places(64);
+    let all = [peer(1, 0), peer(1, 1), peer(2, 0)];
+    assert!(all.into_iter().all(|it| server.open(it)));
+    let mut kill = |text: &str| {
+        server.tcp.kill(ConnectionFilter::parse(text).unwrap());
+        server.wait(MILLISECOND);
+        all.map(|it| server.is_open(it))
+    };
+    assert_eq!(kill("11.0.0.1:1001"), [true, false, true]);
+    assert_eq!(kill("11.0.0.2"), [true, false, false]);
+    assert_eq!(kill("10.0.0.2:80"), [false; 3]);
+    assert!(server.was_reset(all[0]));
+    assert_eq!(ConnectionFilter::parse("11.0.0"), None);
+}

@@ -1,0 +1,203 @@
+//! The jobs of the TPM client, their answers and errors.
+
+use crate::codec::attest::{MESSAGE_BYTES_MAX, NONCE_BYTES_MAX, SIGNATURE_BYTES_MAX};
+use crate::codec::bank::{Bank, BankDigests};
+use crate::codec::bytes::Malformed;
+use crate::codec::codes::CommandCode;
+use crate::codec::key::PUBLIC_BYTES_MAX;
+use crate::codec::response_code::ResponseCode;
+use alloc::boxed::Box;
+use core::fmt;
+use rayos_base::digest::Digest;
+use rayos_base::fixed::Vec;
+use rayos_base::limits::{PCRS_SHOWN, TPM_NV_BYTES};
+use rayos_base::time::Duration;
+use rayos_base::token::Secret;
+use rayos_base::tpm::TpmFault;
+
+/// The most random bytes per job; every TPM can return this many at once.
+pub const RANDOM_BYTES_MAX: usize = 32;
+
+/// The number of a job; never reused.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct JobId(pub(super) u64);
+
+/// The contents of an NV index.
+pub type NvData = Vec<u8, TPM_NV_BYTES>;
+pub type Nonce = Vec<u8, NONCE_BYTES_MAX>;
+
+#[derive(Clone, Debug)]
+pub enum Job {
+    /// Needs a digest for each active bank.
+    Extend {
+        pcr: u32,
+        digests: BankDigests,
+    },
+    /// Reads PCRs 0 to 15 of the SHA-256 bank as a consistent set.
+    ReadPcrs,
+    /// At most `RANDOM_BYTES_MAX`.
+    Random {
+        bytes: usize,
+    },
+    /// Signs PCRs 0 to 15 of the SHA-256 bank.
+    Quote {
+        nonce: Nonce,
+    },
+    /// Writes an NV index; creates it if it is missing.
+    NvStore {
+        index: u32,
+        owner: Option<Secret>,
+        data: [u8; TPM_NV_BYTES],
+    },
+    NvLoad {
+        index: u32,
+    },
+    NvRemove {
+        index: u32,
+        owner: Option<Secret>,
+    },
+}
+
+impl Job {
+    /// The time limit, from the start of the job.
+    pub(super) const fn duration_max(&self) -> Duration {
+        match self {
+            // The key is created each time, which is slow on some TPMs.
+            Self::Quote { .. } => Duration::from_secs(120),
+            _ => Duration::from_secs(30),
+        }
+    }
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Answer {
+    Extended,
+    Pcrs(Box<PcrReport>),
+    Random(Vec<u8, RANDOM_BYTES_MAX>),
+    Quote(Box<QuoteReport>),
+    NvStored {
+        /// Was the index created?
+        is_new: bool,
+    },
+    NvLoaded(Box<NvData>),
+    NvRemoved,
+}
+
+/// A consistent set of PCR values.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct PcrReport {
+    pub update_counter: u32,
+    pub values: [Digest; PCRS_SHOWN],
+}
+
+/// Everything that a verifier needs.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct QuoteReport {
+    pub nonce: Nonce,
+    /// `TPMS_ATTEST`
+    pub message: Vec<u8, MESSAGE_BYTES_MAX>,
+    /// `TPMT_SIGNATURE`
+    pub signature: Vec<u8, SIGNATURE_BYTES_MAX>,
+    /// `TPM2B_PUBLIC`
+    pub public: Vec<u8, PUBLIC_BYTES_MAX>,
+    /// The signed values.
+    pub pcrs: PcrReport,
+}
+
+/// Why a job failed.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum TpmError {
+    Absent,
+    Fault(TpmFault),
+    Malformed(Malformed),
+    Refused {
+        command: CommandCode,
+        code: ResponseCode,
+    },
+    /// The HMAC of an answer is wrong: it does not come from the TPM, or was modified.
+    Forged,
+    /// The PCRs changed during every attempt to read them.
+    Unsteady,
+    /// The time limit was exceeded.
+    Late,
+    NoDigestFor(Bank),
+    NoSha256Bank,
+    TooManyBytes,
+    /// The index does not exist.
+    NotStored {
+        index: u32,
+    },
+    /// The index was created by another system.
+    Foreign {
+        index: u32,
+    },
+}
+
+impl TpmError {
+    /// Whether the TPM gave no usable answer, so that a later attempt may succeed.
+    pub fn is_transient(&self) -> bool {
+        match self {
+            Self::Fault(_) | Self::Malformed(_) | Self::Late => true,
+            Self::Refused { code, .. } => code.is_passing(),
+            _ => false,
+        }
+    }
+}
+
+impl From<Malformed> for TpmError {
+    fn from(malformed: Malformed) -> Self {
+        Self::Malformed(malformed)
+    }
+}
+
+impl From<TpmFault> for TpmError {
+    fn from(fault: TpmFault) -> Self {
+        Self::Fault(fault)
+    }
+}
+
+impl fmt::Display for TpmError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Absent => f.write_str("no TPM available; see status"),
+            Self::Fault(fault) => write!(f, "{fault}"),
+            Self::Malformed(malformed) => write!(f, "{malformed}; try again"),
+            // Creating a key needs the authorisation of the endorsement hierarchy, not the
+            // owner's.
+            Self::Refused {
+                command: CommandCode::CreatePrimary,
+                code,
+            } if code.is_wrong_secret() => f.write_str(
+                "the TPM's endorsement hierarchy has an authorisation value; \
+                 clear it with tpm2_changeauth -c endorsement",
+            ),
+            Self::Refused { command, code } => write!(f, "{}: {code}", command.name()),
+            Self::Forged => f.write_str(
+                "the answer's HMAC is wrong: something between the processor and the TPM modifies it",
+            ),
+            Self::Unsteady => f.write_str("the PCRs changed while being read; try again"),
+            Self::Late => f.write_str("the TPM timed out; try again"),
+            Self::NoDigestFor(bank) => {
+                write!(
+                    f,
+                    "no digest for the TPM's {} bank",
+                    bank.name()
+                )
+            }
+            Self::NoSha256Bank => f.write_str(
+                "the TPM has no active SHA-256 bank; enable it in the firmware setup",
+            ),
+            Self::TooManyBytes => write!(f, "at most {RANDOM_BYTES_MAX} bytes at a time"),
+            Self::NotStored { index } => {
+                write!(
+                    f,
+                    "nothing stored at NV index {index:#010x}; run tpm nv store first"
+                )
+            }
+            Self::Foreign { index } => write!(
+                f,
+                "NV index {index:#010x} belongs to another system; remove it with tpm2_nvundefine"
+            ),
+        }
+    }
+}

@@ -1,0 +1,469 @@
+//! The TPM client: a queue of jobs, which are carried out one at a time.
+//!
+//! Limits: `TPM_JOBS_MAX` queued jobs, one running job, one pending command.
+//! Invariants: every job gets exactly one answer in bounded time; keys and sessions of a
+//! job are flushed before the next job starts, even if it failed. Only a job that times out
+//! while the TPM is busy leaves them behind until the TPM restarts.
+
+pub mod job;
+mod nv_load;
+mod nv_write;
+mod pcrs;
+mod procedure;
+mod quote;
+mod random;
+mod start;
+#[cfg(test)]
+mod tests;
+mod verdict;
+mod view;
+
+pub use job::{Answer, Job, JobId, Nonce, NvData, PcrReport, QuoteReport, TpmError};
+pub use view::{ClientState, ClientView, Counters};
+
+use crate::codec::bank::BankSet;
+use crate::codec::capability::{Banks, Identity};
+use alloc::boxed::Box;
+use alloc::vec;
+use procedure::{Came, Next, Nonces, Outgoing, Pending, Procedure};
+use rayos_base::digest::Digest;
+use rayos_base::fixed::{Full, Table};
+use rayos_base::limits::{TPM_JOBS_MAX, TPM_MESSAGE_BYTES_MAX};
+use rayos_base::metric::Usage;
+use rayos_base::pause::Pause;
+use rayos_base::time::{Duration, Instant};
+use rayos_base::tpm::{TpmFacts, TpmFault, TpmPort};
+use start::Start;
+use verdict::{is_end, judge, may_repeat, pause};
+
+/// The most commands that are sent or completed in one step.
+const EVENTS_A_STEP: usize = 4;
+/// Attempts to start the TPM, and the pause between them.
+const STARTS_MAX: u32 = 3;
+const START_PAUSE: Duration = Duration::from_millis(1000);
+const START_DURATION_MAX: Duration = Duration::from_secs(90);
+/// Extra time for a late job to flush its keys and sessions.
+const GRACE: Duration = Duration::from_secs(10);
+
+struct Running {
+    /// `None` for the startup, which is not a job.
+    id: Option<JobId>,
+    procedure: Procedure,
+    deadline: Instant,
+    /// It has been asked to clean up, because its time is over.
+    is_late: bool,
+}
+
+/// The pending command.
+#[derive(Clone, Copy)]
+enum Exchange {
+    None,
+    /// Waits until then before sending.
+    ToSend {
+        pending: Pending,
+        at: Instant,
+        retries: u32,
+    },
+    Sent {
+        pending: Pending,
+        at: Instant,
+        retries: u32,
+    },
+    /// The job has ended, but the port is busy until the answer arrives.
+    Abandoned {
+        until: Instant,
+    },
+}
+
+pub struct Client {
+    state: ClientState,
+    facts: Option<TpmFacts>,
+    identity: Identity,
+    banks: Banks,
+    /// Oldest first.
+    queue: Table<(JobId, Job), TPM_JOBS_MAX>,
+    last_id: u64,
+    running: Option<Running>,
+    exchange: Exchange,
+    /// When to retry a failed start.
+    starts: u32,
+    start_at: Instant,
+    done: Option<(JobId, Result<Answer, TpmError>)>,
+    command: Box<[u8]>,
+    answer: Box<[u8]>,
+    nonces: Nonces,
+    counters: Counters,
+    /// When to poll the port next.
+    port_deadline: Option<Instant>,
+    /// Has `step` been called? Before that it is unknown whether there is a TPM.
+    is_looked_for: bool,
+}
+
+impl Client {
+    /// `seed` must be unpredictable; session nonces are derived from it.
+    pub fn new(seed: Digest) -> Self {
+        Self {
+            state: ClientState::Absent,
+            facts: None,
+            identity: Identity::default(),
+            banks: Banks::default(),
+            queue: Table::default(),
+            last_id: 0,
+            running: None,
+            exchange: Exchange::None,
+            starts: 0,
+            start_at: Instant::ZERO,
+            done: None,
+            command: vec![0; TPM_MESSAGE_BYTES_MAX].into(),
+            answer: vec![0; TPM_MESSAGE_BYTES_MAX].into(),
+            nonces: Nonces::new(seed),
+            counters: Counters::default(),
+            port_deadline: None,
+            is_looked_for: false,
+        }
+    }
+
+    /// Queues a job; `take_done` eventually returns its answer.
+    pub fn request(&mut self, job: Job) -> Result<JobId, Full> {
+        let id = JobId(self.last_id + 1);
+        self.queue.push((id, job))?;
+        self.last_id = id.0;
+        Ok(id)
+    }
+
+    /// Does everything that is due. Without a port there is no TPM.
+    pub fn step(&mut self, now: Instant, port: Option<&mut dyn TpmPort>) {
+        self.is_looked_for = true;
+        let Some(port) = port else {
+            return self.on_absent();
+        };
+        if self.state == ClientState::Absent {
+            self.state = ClientState::Starting;
+            (self.starts, self.start_at) = (0, now);
+        }
+        for _ in 0..EVENTS_A_STEP {
+            if !self.advance(now, port) {
+                break;
+            }
+        }
+        self.facts = Some(port.facts());
+        self.port_deadline = port.next_deadline(now);
+    }
+
+    /// Starts a failed TPM again. The PCRs of one that is already started keep their values.
+    pub fn restart(&mut self, now: Instant) {
+        if matches!(self.state, ClientState::Failed(error) if error.is_transient()) {
+            (self.state, self.starts, self.start_at) = (ClientState::Starting, 0, now);
+        }
+    }
+
+    /// Drops a job without an answer, unless it has already started.
+    pub fn cancel(&mut self, job: JobId) {
+        self.queue.retain(|(id, _)| *id != job);
+    }
+
+    /// Takes a pause of the machine out of the timeouts of the running job.
+    pub fn on_pause(&mut self, pause: Pause, port: &mut dyn TpmPort) {
+        port.on_pause(pause);
+        if let Some(running) = &mut self.running {
+            pause.postpone(&mut running.deadline);
+        }
+        if let Exchange::Abandoned { until } = &mut self.exchange {
+            pause.postpone(until);
+        }
+    }
+
+    /// The next finished job.
+    pub fn take_done(&mut self) -> Option<(JobId, Result<Answer, TpmError>)> {
+        self.maybe_refuse();
+        self.done.take()
+    }
+
+    /// When the next step is due if nothing else happens.
+    pub fn next_deadline(&self, now: Instant) -> Option<Instant> {
+        if self.done.is_some() {
+            return Some(now);
+        }
+        match (self.exchange, &self.running) {
+            (Exchange::ToSend { at, .. }, Some(running)) => Some(at.min(running.deadline)),
+            (Exchange::ToSend { at, .. }, None) => Some(at),
+            (Exchange::Sent { .. }, running) => {
+                let deadline = running.as_ref().map(|running| running.deadline);
+                self.port_deadline.into_iter().chain(deadline).min()
+            }
+            (Exchange::Abandoned { until }, _) => {
+                self.port_deadline.into_iter().chain([until]).min()
+            }
+            (Exchange::None, _) => match self.state {
+                ClientState::Starting => Some(self.start_at),
+                _ => (!self.queue.is_empty()).then_some(now),
+            },
+        }
+    }
+
+    pub const fn state(&self) -> ClientState {
+        self.state
+    }
+
+    /// The active banks that this kernel supports.
+    pub const fn banks(&self) -> BankSet {
+        self.banks.active
+    }
+
+    pub fn view(&self) -> ClientView {
+        ClientView {
+            state: self.state,
+            facts: self.facts,
+            identity: self.identity.clone(),
+            banks: self.banks,
+            counters: self.counters.clone(),
+            waiting: self.queue.len(),
+            is_busy: self.running.is_some(),
+        }
+    }
+
+    pub fn usage(&self) -> Usage {
+        self.queue.usage("TPM_JOBS_MAX")
+    }
+
+    fn on_absent(&mut self) {
+        self.exchange = Exchange::None;
+        self.port_deadline = None;
+        self.facts = None;
+        self.state = ClientState::Absent;
+        if let Some(running) = self.running.take() {
+            self.answer_job(running.id, Err(TpmError::Fault(TpmFault::Gone)));
+        }
+    }
+
+    /// Fails all queued jobs if there is no TPM or it has failed.
+    fn maybe_refuse(&mut self) {
+        let reason = match self.state {
+            ClientState::Absent if self.is_looked_for => TpmError::Absent,
+            ClientState::Failed(reason) => reason,
+            _ => return,
+        };
+        if self.done.is_none()
+            && let Some((id, _)) = self.queue.remove(0)
+        {
+            self.answer_job(Some(id), Err(reason));
+        }
+    }
+
+    /// Handles one event; false if there is nothing to do.
+    fn advance(&mut self, now: Instant, port: &mut dyn TpmPort) -> bool {
+        match self.exchange {
+            Exchange::None => self.maybe_begin(now),
+            Exchange::ToSend {
+                pending,
+                at,
+                retries,
+            } => {
+                if now < at {
+                    return self.maybe_late(now);
+                }
+                self.send(now, port, pending, retries);
+                true
+            }
+            Exchange::Sent {
+                pending,
+                at,
+                retries,
+            } => match port.poll(now, &mut self.answer) {
+                None => self.maybe_late(now),
+                Some(result) => {
+                    self.counters.latency.add(now.since(at));
+                    self.on_exchange(now, pending, retries, result);
+                    true
+                }
+            },
+            Exchange::Abandoned { until } => self.wait_abandoned(now, port, until),
+        }
+    }
+
+    fn wait_abandoned(&mut self, now: Instant, port: &mut dyn TpmPort, until: Instant) -> bool {
+        if port.poll(now, &mut self.answer).is_some() {
+            self.exchange = Exchange::None;
+            return true;
+        }
+        if now >= until {
+            self.exchange = Exchange::None;
+            self.state = ClientState::Failed(TpmError::Late);
+        }
+        false
+    }
+
+    /// Starts the TPM or the next job.
+    fn maybe_begin(&mut self, now: Instant) -> bool {
+        if self.done.is_some() {
+            return false;
+        }
+        let running = match self.state {
+            ClientState::Starting if now >= self.start_at => Running {
+                id: None,
+                procedure: Procedure::Start(Start::default()),
+                deadline: now + START_DURATION_MAX,
+                is_late: false,
+            },
+            ClientState::Ready => match self.queue.remove(0) {
+                Some((id, job)) => Running {
+                    id: Some(id),
+                    deadline: now + job.duration_max(),
+                    procedure: Procedure::of(job),
+                    is_late: false,
+                },
+                None => return false,
+            },
+            _ => return false,
+        };
+        self.running = Some(running);
+        self.feed(now, None);
+        true
+    }
+
+    fn send(&mut self, now: Instant, port: &mut dyn TpmPort, pending: Pending, retries: u32) {
+        self.counters.commands += 1;
+        let command = &self.command[..pending.bytes];
+        match port.send(now, command) {
+            Ok(()) => {
+                self.exchange = Exchange::Sent {
+                    pending,
+                    at: now,
+                    retries,
+                };
+            }
+            Err(fault) => self.on_fault(now, fault),
+        }
+    }
+
+    fn on_fault(&mut self, now: Instant, fault: TpmFault) {
+        self.counters.faults += 1;
+        self.feed(now, Some(Err(fault.into())));
+    }
+
+    fn on_exchange(
+        &mut self,
+        now: Instant,
+        pending: Pending,
+        retries: u32,
+        result: Result<usize, TpmFault>,
+    ) {
+        let bytes = match result {
+            Ok(bytes) => bytes,
+            Err(fault) => return self.on_fault(now, fault),
+        };
+        // Taken out for a moment, because the next command is built from it.
+        let answer = core::mem::take(&mut self.answer);
+        let bytes = answer.get(..bytes).unwrap_or_default();
+        match judge(pending, bytes) {
+            Err(TpmError::Refused { code, .. }) if may_repeat(pending, code, retries) => {
+                self.counters.retries += 1;
+                self.exchange = Exchange::ToSend {
+                    pending,
+                    at: now + pause(retries),
+                    retries: retries + 1,
+                };
+            }
+            came => {
+                match &came {
+                    Err(TpmError::Refused { .. }) => self.counters.refusals += 1,
+                    Err(_) => self.counters.malformed += 1,
+                    Ok(_) => {}
+                }
+                self.feed(now, Some(came));
+            }
+        }
+        self.answer = answer;
+    }
+
+    /// Passes the answer to the procedure, and takes its next command.
+    fn feed(&mut self, now: Instant, came: Came<'_>) {
+        self.exchange = Exchange::None;
+        let Some(running) = &mut self.running else {
+            return;
+        };
+        let mut out = Outgoing {
+            buffer: &mut self.command,
+            nonces: &mut self.nonces,
+            banks: self.banks.active,
+        };
+        match running.procedure.step(came, &mut out) {
+            Next::Send(pending) => {
+                self.exchange = Exchange::ToSend {
+                    pending,
+                    at: now,
+                    retries: 0,
+                };
+            }
+            Next::End(result) => self.finish(now, result),
+        }
+    }
+
+    fn finish(&mut self, now: Instant, result: Result<Answer, TpmError>) {
+        let Some(running) = self.running.take() else {
+            return;
+        };
+        match running.procedure {
+            Procedure::Start(start) => self.on_started(now, start, result.map(drop)),
+            _ => {
+                if let Err(error) = &result
+                    && is_end(error)
+                {
+                    self.state = ClientState::Failed(*error);
+                }
+                self.answer_job(running.id, result);
+            }
+        }
+    }
+
+    fn on_started(&mut self, now: Instant, start: Start, result: Result<(), TpmError>) {
+        self.starts += 1;
+        match result {
+            Ok(()) => {
+                self.identity = start.identity;
+                self.banks = start.banks;
+                self.state = ClientState::Ready;
+            }
+            Err(error) if self.starts >= STARTS_MAX || is_end(&error) => {
+                self.state = ClientState::Failed(error);
+            }
+            Err(_) => self.start_at = now + START_PAUSE,
+        }
+    }
+
+    fn answer_job(&mut self, id: Option<JobId>, result: Result<Answer, TpmError>) {
+        let Some(id) = id else { return };
+        match &result {
+            Ok(_) => self.counters.jobs_done += 1,
+            Err(_) => self.counters.jobs_failed += 1,
+        }
+        self.done = Some((id, result));
+    }
+
+    /// Ends a job that is late; true if something changed.
+    fn maybe_late(&mut self, now: Instant) -> bool {
+        let Some(running) = &mut self.running else {
+            return false;
+        };
+        if now < running.deadline {
+            return false;
+        }
+        match self.exchange {
+            // No command is pending, so it can clean up, once.
+            Exchange::ToSend { .. } if !running.is_late => {
+                running.is_late = true;
+                running.deadline = now + GRACE;
+                self.feed(now, Some(Err(TpmError::Late)));
+            }
+            Exchange::Sent { .. } => {
+                self.finish(now, Err(TpmError::Late));
+                self.exchange = Exchange::Abandoned { until: now + GRACE };
+            }
+            _ => {
+                self.finish(now, Err(TpmError::Late));
+                self.exchange = Exchange::None;
+            }
+        }
+        true
+    }
+}

@@ -1,0 +1,140 @@
+//! The common part of both transports: message buffer, timeouts, result.
+
+use crate::codec::packet::HEADER_BYTES;
+use crate::timing::{duration_max, next_look};
+use alloc::boxed::Box;
+use alloc::vec;
+use rayos_base::limits::TPM_MESSAGE_BYTES_MAX;
+use rayos_base::pause::Pause;
+use rayos_base::time::{Duration, Instant};
+use rayos_base::tpm::{TpmFacts, TpmFault};
+
+/// Bytes transferred per step.
+pub const CHUNK_BYTES: usize = 32;
+/// Steps per poll. A step transfers a chunk and accesses at most three more registers.
+pub const STEPS_A_POLL: usize = 4;
+/// The most register accesses per poll, including those that end an exchange.
+pub const ACCESSES_A_POLL_MAX: usize = STEPS_A_POLL * (CHUNK_BYTES + 4) + 4;
+
+/// The result of a step.
+pub enum Flow {
+    /// Continue at once.
+    On,
+    /// Poll again later.
+    Wait,
+    /// The answer is complete.
+    End,
+}
+
+pub struct Exchange {
+    /// Holds the command, then the answer.
+    pub message: Box<[u8]>,
+    pub length: usize,
+    pub duration_max: Duration,
+    /// The start and the deadline of the current phase.
+    since: Instant,
+    until: Instant,
+    next_look: Instant,
+    pub facts: TpmFacts,
+}
+
+impl Exchange {
+    pub fn new(interface: &'static str, device_and_vendor: u32, revision: u8) -> Self {
+        Self {
+            message: vec![0; TPM_MESSAGE_BYTES_MAX].into(),
+            length: 0,
+            duration_max: Duration::ZERO,
+            since: Instant::ZERO,
+            until: Instant::ZERO,
+            next_look: Instant::ZERO,
+            facts: TpmFacts {
+                interface,
+                vendor_id: device_and_vendor as u16,
+                device_id: (device_and_vendor >> 16) as u16,
+                revision,
+                faults: 0,
+            },
+        }
+    }
+
+    pub fn take_command(&mut self, command: &[u8]) -> Result<(), TpmFault> {
+        let bytes = command.len();
+        match self.message.get_mut(..bytes) {
+            Some(place) if bytes >= HEADER_BYTES => place.copy_from_slice(command),
+            _ => return Err(TpmFault::BadCommand { bytes }),
+        }
+        self.length = bytes;
+        self.duration_max = duration_max(command);
+        Ok(())
+    }
+
+    /// Starts a phase with a time limit.
+    pub fn begin(&mut self, now: Instant, within: Duration) {
+        self.since = now;
+        self.until = now + within;
+        self.next_look = now;
+    }
+
+    /// Continues to wait, or fails if the phase has timed out.
+    pub fn wait(&mut self, now: Instant, fault: TpmFault) -> Result<Flow, TpmFault> {
+        if now >= self.until {
+            return Err(fault);
+        }
+        self.next_look = next_look(now, self.since).min(self.until);
+        Ok(Flow::Wait)
+    }
+
+    pub fn on_pause(&mut self, pause: Pause) {
+        pause.postpone(&mut self.until);
+    }
+
+    pub fn is_due(&self, now: Instant) -> bool {
+        now >= self.next_look
+    }
+
+    pub const fn next_look(&self) -> Instant {
+        self.next_look
+    }
+
+    /// The length in the answer's header, which has been received.
+    pub fn declared(&self) -> Result<usize, TpmFault> {
+        let field = self
+            .message
+            .get(2..6)
+            .and_then(|field| field.try_into().ok());
+        let declared = field.map_or(0, u32::from_be_bytes);
+        let bytes = declared as usize;
+        if bytes > self.message.len() {
+            return Err(TpmFault::TooLong {
+                bytes: u64::from(declared),
+            });
+        }
+        match bytes >= HEADER_BYTES {
+            true => Ok(bytes),
+            false => Err(TpmFault::Nonsense {
+                name: "the answer's length",
+                value: u64::from(declared),
+            }),
+        }
+    }
+
+    /// Returns the answer and counts the result.
+    pub fn end(
+        &mut self,
+        result: Result<(), TpmFault>,
+        answer: &mut [u8],
+    ) -> Result<usize, TpmFault> {
+        let bytes = self.length;
+        let result = result.and_then(|()| match answer.get_mut(..bytes) {
+            Some(place) => {
+                place.copy_from_slice(&self.message[..bytes]);
+                Ok(bytes)
+            }
+            None => Err(TpmFault::TooLong {
+                bytes: bytes as u64,
+            }),
+        });
+        self.facts.faults += u64::from(result.is_err());
+        result
+    }
+}

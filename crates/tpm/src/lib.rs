@@ -1,0 +1,53 @@
+//! TPM 2.0: two transports (TIS and CRB), the command encoding, and a client.
+#![cfg_attr(target_os = "none", no_std)]
+#![forbid(unsafe_code)]
+
+extern crate alloc;
+#[macro_use]
+extern crate rayos_base;
+
+pub mod client;
+pub mod codec;
+pub mod crb;
+mod end;
+mod exchange;
+#[cfg(test)]
+mod tests;
+mod timing;
+pub mod tis;
+mod transport;
+
+use alloc::boxed::Box;
+pub use end::{PATIENCE, shut_down};
+pub use exchange::ACCESSES_A_POLL_MAX;
+use rayos_base::registers::Registers;
+use rayos_base::tpm::TpmPort;
+use rayos_base::tpm::{TpmInterface, TpmTable};
+
+/// The standard address of the TPM in PCs: five localities of one page each.
+pub const REGISTERS_ADDRESS: u64 = 0xfed4_0000;
+pub const REGISTERS_BYTES: usize = 0x5000;
+/// The control area that the ACPI table must name for a CRB.
+const CONTROL_ADDRESS: u64 = REGISTERS_ADDRESS + crb::register::REQUEST as u64;
+
+/// Opens the TPM with the interface from the ACPI table.
+pub fn open<R: Registers + Send + 'static>(
+    registers: R,
+    table: &TpmTable,
+) -> Result<Box<dyn TpmPort + Send>, &'static str> {
+    const SILENT: &str = "the ACPI table lists one, but its registers do not respond";
+    const ELSEWHERE: &str = "its registers are at a non-standard address, which is not supported";
+    match table.interface {
+        // Firmware TPMs may have their control area anywhere in memory, which is not supported.
+        Ok(TpmInterface::Crb) if table.control_address != CONTROL_ADDRESS => Err(ELSEWHERE),
+        Ok(TpmInterface::Tis) => match tis::Tis::new(registers) {
+            Some(port) => Ok(Box::new(transport::TransportPort(port))),
+            None => Err(SILENT),
+        },
+        Ok(TpmInterface::Crb) => match crb::Crb::new(registers, REGISTERS_ADDRESS) {
+            Some(port) => Ok(Box::new(transport::TransportPort(port))),
+            None => Err(SILENT),
+        },
+        Err(other) => Err(other.reason()),
+    }
+}

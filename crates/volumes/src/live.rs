@@ -1,0 +1,133 @@
+//! The runtime state of a volume: tree, state, limits and counters.
+
+use crate::error::Damage;
+use crate::pointer::BLOCK_BYTES;
+use crate::row::{Kind, Limits, Name, Tree, VolumeRow, levels_of};
+use crate::state::{Event, State};
+use rayos_base::limits::VOLUME_REQUEST_BLOCKS_MAX;
+use rayos_base::tenant::Tenant;
+use rayos_base::time::{Duration, Instant};
+use rayos_base::token_bucket::TokenBucket;
+
+pub struct Live {
+    pub id: u32,
+    pub name: Name,
+    pub state: State,
+    pub tenant: Option<Tenant>,
+    pub levels: u8,
+    pub kind: Kind,
+    pub blocks: u64,
+    /// With what no transaction has taken along yet.
+    pub tree: Tree,
+    /// Is the tree another than that of the table?
+    pub is_changed: bool,
+    /// Was something lost, so that the row has to say so?
+    pub is_damaged: bool,
+    /// Requests that are running.
+    pub pending: usize,
+    pub counters: VolumeCounters,
+    /// Where something was lost last.
+    pub last_damage: Option<Damage>,
+    /// Does the kernel log say so?
+    pub is_damage_told: bool,
+    requests: Option<TokenBucket>,
+    bytes: Option<TokenBucket>,
+}
+
+impl Live {
+    /// Was something lost that nobody has repaired since?
+    pub const fn has_damage(&self) -> bool {
+        self.is_damaged || self.last_damage.is_some()
+    }
+}
+
+counters! {
+    /// What a volume was asked for since it was mounted.
+    #[derive(Copy)]
+    pub struct VolumeCounters: "volume" {
+        /// Reads of a volume.
+        reads,
+        /// Writes to a volume.
+        writes,
+        /// Flushes of a volume.
+        flushes,
+        /// Discarded ranges of a volume.
+        discards,
+        /// Bytes read from a volume.
+        read_bytes,
+        /// Bytes written to a volume.
+        written_bytes,
+        /// Requests that had to wait for the limits of a volume.
+        throttled,
+        /// Requests to a volume that failed.
+        failed,
+        /// Blocks that were not what was written, on one member at least.
+        damaged,
+        /// Damaged blocks that were written anew.
+        repaired,
+        /// Time that requests which ended well took, all together.
+        busy: Duration,
+    }
+}
+
+impl Live {
+    pub fn new(row: &VolumeRow, state: State) -> Self {
+        let mut live = Self {
+            id: row.id,
+            name: row.name.clone(),
+            state,
+            tenant: row.tenant,
+            levels: levels_of(row.kind, row.blocks).unwrap_or(1),
+            kind: row.kind,
+            blocks: row.blocks,
+            tree: row.tree,
+            is_changed: false,
+            is_damaged: row.is_damaged,
+            pending: 0,
+            counters: VolumeCounters::default(),
+            last_damage: None,
+            is_damage_told: false,
+            requests: None,
+            bytes: None,
+        };
+        live.limit(&row.limits);
+        live
+    }
+
+    /// From now on it may be asked for so much.
+    pub fn limit(&mut self, limits: &Limits) {
+        // A tenth of a second at once, and the largest request always.
+        let bucket = |rate: u64, least: u64| TokenBucket::new(rate, (rate / 10).max(least));
+        let largest = (VOLUME_REQUEST_BLOCKS_MAX * BLOCK_BYTES) as u64;
+        self.requests = limits.requests_per_s.map(|rate| bucket(rate, 1));
+        self.bytes = limits.bytes_per_s.map(|rate| bucket(rate, largest));
+    }
+
+    /// May a request of so many bytes run? If not, when?
+    pub fn admit(&mut self, now: Instant, bytes: u64) -> Result<(), Instant> {
+        let later = |at: Option<Instant>| at.unwrap_or(Instant::FAR_FUTURE);
+        if let Some(requests) = &mut self.requests {
+            requests.take(now, 1).map_err(later)?;
+        }
+        if let Some(bucket) = &mut self.bytes
+            && let Err(at) = bucket.take(now, bytes)
+        {
+            if let Some(requests) = &mut self.requests {
+                requests.give_back(1);
+            }
+            return Err(later(at));
+        }
+        Ok(())
+    }
+
+    /// Goes on to the next state, if the event leads anywhere.
+    pub fn on(&mut self, event: Event) -> bool {
+        match self.state.after(event, self.tenant.is_some()) {
+            Some(next) => {
+                self.state = next;
+                true
+            }
+            None => false,
+        }
+    }
+}

@@ -1,0 +1,178 @@
+//! State and counters of a log.
+
+use crate::area::LogSetup;
+use crate::machine::{Log, State};
+use crate::{Damage, LogError, LogId, Lsn};
+use rayos_base::limits::{LOG_BATCHES_MAX, LOG_INDEX_MAX};
+use rayos_base::metric::Usage;
+use rayos_block::region::Region;
+
+counters! {
+    /// What a write-ahead log has done since it was opened.
+    #[derive(Copy)]
+    pub struct Counters: "journal" {
+        /// Records appended to a write-ahead log.
+        records,
+        /// Bytes of those records.
+        record_bytes,
+        /// Batches in which they were written.
+        batches,
+        /// Sectors written for a log.
+        sectors,
+        /// Flushes asked for by a log.
+        flushes,
+        /// Times that both superblocks of a log were written.
+        superblocks,
+        /// Times that the newest records were given up.
+        cuts,
+        /// Appends refused because all of the area is needed.
+        full,
+        /// Appends refused because all buffers were away.
+        busy,
+        /// Records that made room for newer ones.
+        given_up,
+        /// Records that were read when a log was opened.
+        records_recovered,
+        /// Batches that were on their way when the power went.
+        batches_dropped,
+        /// Records that were on their way when the power went.
+        records_dropped,
+        /// Superblocks that could not be read.
+        superblocks_bad,
+        /// Batches that were damaged in one copy and repaired from the other.
+        batches_mended,
+        /// Sectors of a log that could not be read.
+        unreadable_sectors,
+        /// Times that lost records were given up by a person.
+        losses_accepted,
+        /// Reads that found damaged records.
+        damaged_reads,
+        /// Times that a log was read anew as its disk had failed.
+        reopened,
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct LogView {
+    pub id: LogId,
+    pub region: Region,
+    pub state: LogStateView,
+    /// The oldest record that is kept, the next one, and the newest that is safe; unknown
+    /// before the log was read.
+    pub first: Lsn,
+    pub next: Lsn,
+    pub durable: Lsn,
+    pub used_sectors: u64,
+    pub area_sectors: u64,
+    /// Of each batch.
+    pub copies: u64,
+    pub epoch: u64,
+    pub batches_in_flight: usize,
+    pub requests_in_flight: usize,
+    pub answers_ignored: u64,
+    pub counters: Counters,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum LogStateView {
+    Recovering,
+    Open,
+    Damaged(Damage),
+    Failed(LogError),
+}
+
+/// Events for the kernel log.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum LogNews {
+    Damaged(Damage),
+    /// Damaged in one copy, and repaired.
+    Mended {
+        batches: u64,
+    },
+}
+
+impl LogStateView {
+    pub const fn name(&self) -> &'static str {
+        match self {
+            Self::Recovering => "recovering",
+            Self::Open => "open",
+            Self::Damaged(_) => "damaged",
+            Self::Failed(_) => "failed",
+        }
+    }
+}
+
+impl Log {
+    pub fn view(&self) -> LogView {
+        let state = match self.state {
+            State::Recovering => LogStateView::Recovering,
+            State::Open => LogStateView::Open,
+            State::Damaged(damage) => LogStateView::Damaged(damage),
+            State::Failed(error) => LogStateView::Failed(error),
+        };
+        let end = self.next.position;
+        LogView {
+            id: self.id,
+            region: self.area.region,
+            state,
+            first: self.first_lsn(),
+            next: self.next_lsn(),
+            durable: self.durable().through(),
+            used_sectors: end.saturating_sub(self.confirmed.head.position),
+            area_sectors: self.area.sectors,
+            copies: self.area.copies,
+            epoch: self.superblock.epoch,
+            batches_in_flight: self.flights.len(),
+            requests_in_flight: self.requests.in_flight(),
+            answers_ignored: self.requests.answers_ignored,
+            counters: self.counters,
+        }
+    }
+
+    /// The random number that it got when it was made; known once it was read.
+    pub const fn identity(&self) -> u64 {
+        self.superblock.identity
+    }
+
+    pub const fn is_open(&self) -> bool {
+        matches!(self.state, State::Open)
+    }
+
+    /// What was lost, while the log waits for the loss to be accepted.
+    pub const fn damage(&self) -> Option<&Damage> {
+        match &self.state {
+            State::Damaged(damage) => Some(damage),
+            _ => None,
+        }
+    }
+
+    /// Is the damage still being examined?
+    pub const fn is_surveying(&self) -> bool {
+        self.survey.is_some()
+    }
+
+    pub const fn take_news(&mut self) -> Option<LogNews> {
+        self.news.take()
+    }
+
+    pub const fn is_recovering(&self) -> bool {
+        matches!(self.state, State::Recovering)
+    }
+
+    /// Has the disk nothing of it? Then it may be dropped.
+    pub fn is_idle(&self) -> bool {
+        self.requests.is_empty()
+    }
+
+    /// Bytes of memory that disks reach, for each log of that size.
+    pub const fn memory_bytes(setup: &LogSetup) -> usize {
+        rayos_base::limits::LOG_BUFFERS_MAX * setup.batch_bytes + rayos_base::disk::SECTOR_BYTES
+    }
+
+    pub fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {
+        let batches = self.flights.len() as u64;
+        visit(&usage!(LOG_BATCHES_MAX, used: batches));
+        let places = self.index.len() as u64;
+        visit(&usage!(LOG_INDEX_MAX, used: places));
+    }
+}

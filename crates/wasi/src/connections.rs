@@ -1,0 +1,156 @@
+//! The connections of a program, as the kernel and the program find them.
+//!
+//! Limits: `CONNECTIONS_MAX` clients and `PLACES` connections at a time, with `WINDOW_BYTES` each way.
+
+use crate::errno::Errno;
+use alloc::boxed::Box;
+use alloc::collections::VecDeque;
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::net::IpAddr;
+use rayos_base::fixed::Queue;
+use rayos_socket::packet::Endpoint;
+use serde::{Deserialize, Serialize};
+
+/// More than a program without threads serves well.
+pub const CONNECTIONS_MAX: usize = 32;
+pub const WINDOW_BYTES: usize = 8_192;
+/// Clients cannot take the last places, so that a busy program still gets its probes and reaches its backends.
+const PLACES: usize = CONNECTIONS_MAX + 8;
+
+pub struct Connections {
+    /// Those that each port has taken and the program has not, the oldest first.
+    pub waiting: Vec<VecDeque<usize>>,
+    /// Those that the program wants opened, and where to.
+    pub dialed: VecDeque<(usize, Endpoint)>,
+    pub lookup: Lookup,
+    pub(crate) places: [Option<Box<Connection>>; PLACES],
+}
+
+/// The name of a host that the program waits for.
+#[derive(Default)]
+pub enum Lookup {
+    #[default]
+    Idle,
+    Wanted(String),
+    Done(String, Option<IpAddr>),
+}
+
+/// How far an outgoing connection is.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub enum Dial {
+    Unconnected,
+    Wanted,
+    /// The kernel has not tried it.
+    Refused,
+    Connecting,
+    /// Connected or failed; incoming connections begin here.
+    #[default]
+    Done,
+}
+
+#[derive(Default)]
+pub struct Connection {
+    pub received: Queue<u8, WINDOW_BYTES>,
+    pub sent: Queue<u8, WINDOW_BYTES>,
+    /// The program has opened it, on this node.
+    pub is_outgoing: bool,
+    /// The client's address and the node's port, if it came over the network.
+    pub ends: Option<(IpAddr, u16)>,
+    /// Nothing more comes.
+    pub is_ended: bool,
+    /// The other side is gone.
+    pub is_broken: bool,
+    /// The program sends nothing more.
+    pub is_finished: bool,
+    /// The program has closed it; what was sent still goes out.
+    pub is_closed: bool,
+    pub dial: Dial,
+    /// Why it could not be opened.
+    pub error: Option<Errno>,
+}
+
+impl Connections {
+    pub fn new(ports: usize) -> Self {
+        Self {
+            waiting: (0..ports).map(|_| VecDeque::new()).collect(),
+            dialed: VecDeque::new(),
+            lookup: Lookup::Idle,
+            places: [const { None }; PLACES],
+        }
+    }
+
+    /// A place for one more connection at this port; `None` if there is none.
+    pub fn open(&mut self, port: usize) -> Option<usize> {
+        let waiting = self.waiting.get_mut(port)?;
+        let index = self.places.iter().position(Option::is_none)?;
+        self.places[index] = Some(Box::default());
+        waiting.push_back(index);
+        Some(index)
+    }
+
+    /// A place for an outgoing connection.
+    pub fn open_unconnected(&mut self) -> Option<usize> {
+        let index = self.places.iter().position(Option::is_none)?;
+        self.places[index].insert(Box::default()).dial = Dial::Unconnected;
+        Some(index)
+    }
+
+    /// Is there a place for one more client?
+    pub fn has_room(&self) -> bool {
+        self.places[..CONNECTIONS_MAX].iter().any(Option::is_none)
+    }
+
+    pub fn get(&mut self, index: usize) -> Result<&mut Connection, Errno> {
+        let place = self.places.get_mut(index);
+        let place = place.and_then(Option::as_deref_mut);
+        place.ok_or(Errno::BadDescriptor)
+    }
+
+    /// The program is done with it.
+    pub fn close(&mut self, index: usize) {
+        if let Ok(connection) = self.get(index) {
+            connection.is_closed = true;
+            // The kernel has nothing of these.
+            if matches!(
+                connection.dial,
+                Dial::Unconnected | Dial::Wanted | Dial::Refused
+            ) {
+                self.dialed.retain(|(place, _)| *place != index);
+                self.remove(index);
+            }
+        }
+    }
+
+    /// The kernel is done with it, too.
+    pub fn remove(&mut self, index: usize) {
+        self.places[index] = None;
+    }
+}
+
+impl Connection {
+    pub fn read(&mut self, into: &mut [u8]) -> usize {
+        let mut total = 0;
+        while total < into.len() && !self.received.is_empty() {
+            let oldest = self.received.oldest();
+            let count = oldest.len().min(into.len() - total);
+            into[total..][..count].copy_from_slice(&oldest[..count]);
+            self.received.skip(count);
+            total += count;
+        }
+        total
+    }
+
+    pub fn is_readable(&self) -> bool {
+        !self.received.is_empty() || self.is_ended || self.is_broken
+    }
+
+    pub fn is_writable(&self) -> bool {
+        (self.dial == Dial::Done && self.sent.space() > 0) || self.is_broken
+    }
+
+    /// The program has closed it, and nothing more can go out.
+    pub fn is_over(&self) -> bool {
+        self.is_closed && (self.sent.is_empty() || self.is_broken)
+    }
+}

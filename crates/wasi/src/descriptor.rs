@@ -1,0 +1,124 @@
+//! What a program has open.
+//!
+//! Limits: `DESCRIPTORS_MAX` at a time.
+
+use crate::errno::Errno;
+use crate::tree::NodeId;
+use alloc::vec::Vec;
+use serde::{Deserialize, Serialize};
+
+/// As many as small programs have open on other systems, four times over.
+const DESCRIPTORS_MAX: usize = 256;
+
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub struct Descriptor {
+    pub target: Target,
+    pub flags: Flags,
+    pub can_read: bool,
+    pub can_write: bool,
+}
+
+/// `FDFLAGS` of the interface.
+#[derive(Clone, Copy, Default, Serialize, Deserialize)]
+pub struct Flags(u16);
+
+bitflags::bitflags! {
+    impl Flags: u16 {
+        const APPEND = 1;
+        const DATA_SYNC = 2;
+        const NON_BLOCKING = 4;
+        const READ_SYNC = 8;
+        const SYNC = 16;
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Target {
+    Input,
+    Output,
+    /// The standard output of a handler.
+    Response,
+    File {
+        node: NodeId,
+        offset: u64,
+    },
+    Directory {
+        node: NodeId,
+        /// It was there when the program began.
+        is_given: bool,
+    },
+    /// Takes connections; its place among the world's.
+    Listener(usize),
+    Connection(usize),
+}
+
+impl Target {
+    pub const fn node(self) -> Option<NodeId> {
+        match self {
+            Self::File { node, .. } | Self::Directory { node, .. } => Some(node),
+            _ => None,
+        }
+    }
+}
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub struct Descriptors(Vec<Option<Descriptor>>);
+
+impl Descriptors {
+    pub fn get(&self, number: u32) -> Result<Descriptor, Errno> {
+        let place = self.0.get(number as usize).copied();
+        place.flatten().ok_or(Errno::BadDescriptor)
+    }
+
+    pub fn get_mut(&mut self, number: u32) -> Result<&mut Descriptor, Errno> {
+        let place = self.0.get_mut(number as usize);
+        place.and_then(Option::as_mut).ok_or(Errno::BadDescriptor)
+    }
+
+    /// The same for a handler: it has no ports, and its standard output is the response.
+    pub fn for_requests(&self) -> Self {
+        let all = self.iter();
+        let kept = all.filter(|it| !matches!(it.target, Target::Listener(_)));
+        let mut kept = Self(kept.map(Some).collect());
+        if let Ok(output) = kept.get_mut(1) {
+            output.target = Target::Response;
+        }
+        kept
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = Descriptor> {
+        self.0.iter().flatten().copied()
+    }
+
+    /// Files and directories.
+    pub fn nodes(&self) -> impl Iterator<Item = NodeId> {
+        self.iter().filter_map(|it| it.target.node())
+    }
+
+    /// Gives it the lowest number that is free.
+    pub fn add(&mut self, descriptor: Descriptor) -> Result<u32, Errno> {
+        let free = self.0.iter().position(Option::is_none);
+        let number = free.unwrap_or(self.0.len());
+        if number >= DESCRIPTORS_MAX {
+            return Err(Errno::TooManyOpen);
+        }
+        if free.is_none() {
+            self.0.push(None);
+        }
+        self.0[number] = Some(descriptor);
+        Ok(number as u32)
+    }
+
+    pub fn remove(&mut self, number: u32) -> Result<Descriptor, Errno> {
+        let place = self.0.get_mut(number as usize);
+        place.and_then(Option::take).ok_or(Errno::BadDescriptor)
+    }
+
+    /// Gives it the number of another one, which is closed.
+    pub fn renumber(&mut self, from: u32, to: u32) -> Result<Descriptor, Errno> {
+        let closed = self.get(to)?;
+        let moved = self.remove(from)?;
+        *self.get_mut(to)? = moved;
+        Ok(closed)
+    }
+}

@@ -1,0 +1,330 @@
+//! `fd_...`: what can be done with an open file or directory.
+
+use crate::Arguments;
+use crate::descriptor::{Flags, Target};
+use crate::errno::Errno;
+use crate::forest::Forest;
+use crate::guest::Guest;
+use crate::tree::{Content, Node, NodeId, Times};
+use crate::world::{Outcome, Stop, World};
+
+const STAT_BYTES: usize = 64;
+const ENTRY_BYTES: usize = 24;
+
+const CHARACTER_DEVICE: u8 = 2;
+const DIRECTORY: u8 = 3;
+const REGULAR_FILE: u8 = 4;
+const SOCKET: u8 = 6;
+const SYMBOLIC_LINK: u8 = 7;
+
+pub const MAY_READ: u64 = 1 << 1;
+pub const MAY_WRITE: u64 = 1 << 6;
+const FILE_RIGHTS: u64 = 0x08e0_01bd;
+const DIRECTORY_RIGHTS: u64 = 0x07b7_fe19;
+const SOCKET_RIGHTS: u64 = 0x3820_0008;
+
+const SET_ACCESSED: u32 = 1;
+const SET_ACCESSED_NOW: u32 = 2;
+const SET_MODIFIED: u32 = 4;
+const SET_MODIFIED_NOW: u32 = 8;
+
+/// What was written to a volume is on the disk behind it.
+pub fn fd_close(world: &mut World, _: &mut Guest<'_>, call: &Arguments) -> Outcome {
+    let descriptor = world.open.get(call.int(0))?;
+    let synced = match descriptor.target {
+        Target::File { node, .. } if descriptor.can_write => world.sync(node),
+        _ => Ok(()),
+    };
+    if let Err(Stop::Waits(_)) = synced {
+        return synced;
+    }
+    let closed = world.open.remove(call.int(0))?;
+    world.on_closed(closed);
+    synced
+}
+
+pub fn fd_renumber(world: &mut World, _: &mut Guest<'_>, call: &Arguments) -> Outcome {
+    let (from, to) = (call.int(0), call.int(1));
+    world.open.get(from)?;
+    if from != to {
+        let closed = world.open.renumber(from, to)?;
+        world.on_closed(closed);
+    }
+    Ok(())
+}
+
+pub fn fd_fdstat_get(world: &mut World, guest: &mut Guest<'_>, call: &Arguments) -> Outcome {
+    let descriptor = world.open.get(call.int(0))?;
+    let (kind, mut rights) = match descriptor.target {
+        Target::Input | Target::Output | Target::Response => (CHARACTER_DEVICE, 0),
+        Target::File { .. } => (REGULAR_FILE, FILE_RIGHTS),
+        Target::Directory { .. } => (DIRECTORY, DIRECTORY_RIGHTS),
+        Target::Listener(_) | Target::Connection(_) => (SOCKET, SOCKET_RIGHTS),
+    };
+    if kind != DIRECTORY {
+        rights |= if descriptor.can_read { MAY_READ } else { 0 };
+        rights |= if descriptor.can_write { MAY_WRITE } else { 0 };
+    }
+    let inherited = match kind {
+        DIRECTORY => DIRECTORY_RIGHTS | FILE_RIGHTS | MAY_READ | MAY_WRITE,
+        _ => 0,
+    };
+    let mut bytes = [0; 24];
+    bytes[0] = kind;
+    bytes[2..4].copy_from_slice(&descriptor.flags.bits().to_le_bytes());
+    bytes[8..16].copy_from_slice(&rights.to_le_bytes());
+    bytes[16..].copy_from_slice(&inherited.to_le_bytes());
+    Ok(guest.set(call.int(1), &bytes)?)
+}
+
+pub fn fd_fdstat_set_flags(world: &mut World, _: &mut Guest<'_>, call: &Arguments) -> Outcome {
+    let flags = u16::try_from(call.int(1)).map_err(|_| Errno::Invalid)?;
+    let flags = Flags::from_bits(flags).ok_or(Errno::Invalid)?;
+    world.open.get_mut(call.int(0))?.flags = flags;
+    Ok(())
+}
+
+/// The file behind a descriptor.
+fn file(world: &World, number: u32) -> Result<(NodeId, u64), Errno> {
+    match world.open.get(number)?.target {
+        Target::File { node, offset } => Ok((node, offset)),
+        Target::Directory { .. } => Err(Errno::IsDirectory),
+        _ => Err(Errno::NotSeekable),
+    }
+}
+
+fn writable_file(world: &World, number: u32) -> Result<NodeId, Errno> {
+    let (node, _) = file(world, number)?;
+    match world.open.get(number)?.can_write {
+        true => Ok(node),
+        false => Err(Errno::BadDescriptor),
+    }
+}
+
+pub fn fd_advise(world: &mut World, _: &mut Guest<'_>, call: &Arguments) -> Outcome {
+    file(world, call.int(0))?;
+    match call.int(3) {
+        0..=5 => Ok(()),
+        _ => Err(Errno::Invalid.into()),
+    }
+}
+
+pub fn fd_sync(world: &mut World, _: &mut Guest<'_>, call: &Arguments) -> Outcome {
+    let descriptor = world.open.get(call.int(0))?;
+    world.sync(descriptor.target.node().ok_or(Errno::Invalid)?)
+}
+
+pub fn fd_allocate(world: &mut World, _: &mut Guest<'_>, call: &Arguments) -> Outcome {
+    let node = writable_file(world, call.int(0))?;
+    let end = call.long(1).checked_add(call.long(2));
+    let end = end.ok_or(Errno::FileTooBig)?;
+    if call.long(2) == 0 {
+        return Err(Errno::Invalid.into());
+    }
+    if end > world.files.node(node)?.size() {
+        let now = world.time();
+        world.files.set_size(node, end, now)?;
+    }
+    Ok(())
+}
+
+pub fn fd_filestat_set_size(world: &mut World, _: &mut Guest<'_>, call: &Arguments) -> Outcome {
+    let node = writable_file(world, call.int(0))?;
+    let now = world.time();
+    Ok(world.files.set_size(node, call.long(1), now)?)
+}
+
+pub fn fd_filestat_get(world: &mut World, guest: &mut Guest<'_>, call: &Arguments) -> Outcome {
+    let target = world.open.get(call.int(0))?.target;
+    match target.node() {
+        Some(node) => Ok(write_stat(&world.files, node, guest, call.int(1))?),
+        None => {
+            let mut bytes = [0; STAT_BYTES];
+            bytes[16] = match target {
+                Target::Input | Target::Output | Target::Response => CHARACTER_DEVICE,
+                _ => SOCKET,
+            };
+            Ok(guest.set(call.int(1), &bytes)?)
+        }
+    }
+}
+
+pub fn write_stat(files: &Forest, id: NodeId, guest: &mut Guest<'_>, at: u32) -> Result<(), Errno> {
+    let node = files.node(id)?;
+    let times = &node.times;
+    let mut bytes = [0; STAT_BYTES];
+    let numbers = [
+        u64::from(id.tree()) + 1,
+        id.number(),
+        u64::from(kind(node)),
+        u64::from(node.names()),
+        node.size(),
+        times.accessed,
+        times.modified,
+        times.changed,
+    ];
+    for (place, number) in bytes.chunks_exact_mut(8).zip(numbers) {
+        place.copy_from_slice(&number.to_le_bytes());
+    }
+    guest.set(at, &bytes)
+}
+
+const fn kind(node: &Node) -> u8 {
+    match node.content {
+        Content::File(_) => REGULAR_FILE,
+        Content::Directory(_) => DIRECTORY,
+        Content::Link(_) => SYMBOLIC_LINK,
+    }
+}
+
+pub fn fd_filestat_set_times(world: &mut World, _: &mut Guest<'_>, call: &Arguments) -> Outcome {
+    let target = world.open.get(call.int(0))?.target;
+    let node = target.node().ok_or(Errno::BadDescriptor)?;
+    Ok(set_times(
+        world,
+        node,
+        (call.long(1), call.long(2)),
+        call.int(3),
+    )?)
+}
+
+pub fn set_times(
+    world: &mut World,
+    node: NodeId,
+    (accessed, modified): (u64, u64),
+    which: u32,
+) -> Result<(), Errno> {
+    let both = |one, other| which & one != 0 && which & other != 0;
+    if both(SET_ACCESSED, SET_ACCESSED_NOW) || both(SET_MODIFIED, SET_MODIFIED_NOW) {
+        return Err(Errno::Invalid);
+    }
+    let now = world.time();
+    let Times {
+        accessed: old_accessed,
+        modified: old_modified,
+        ..
+    } = world.files.node(node)?.times;
+    let choose = |set, set_now, new, old| match which {
+        _ if which & set != 0 => new,
+        _ if which & set_now != 0 => now,
+        _ => old,
+    };
+    world.files.node_mut(node)?.times = Times {
+        accessed: choose(SET_ACCESSED, SET_ACCESSED_NOW, accessed, old_accessed),
+        modified: choose(SET_MODIFIED, SET_MODIFIED_NOW, modified, old_modified),
+        changed: now,
+    };
+    Ok(())
+}
+
+pub fn fd_pread(world: &mut World, guest: &mut Guest<'_>, call: &Arguments) -> Outcome {
+    let (node, _) = file(world, call.int(0))?;
+    if !world.open.get(call.int(0))?.can_read {
+        return Err(Errno::BadDescriptor.into());
+    }
+    let mut offset = call.long(3);
+    let count = guest.scatter((call.int(1), call.int(2)), |into| {
+        let count = world.files.read(node, offset, into)?;
+        offset += count as u64;
+        Ok(count)
+    })?;
+    Ok(guest.set_u32(call.int(4), count)?)
+}
+
+pub fn fd_pwrite(world: &mut World, guest: &mut Guest<'_>, call: &Arguments) -> Outcome {
+    let node = writable_file(world, call.int(0))?;
+    let mut offset = call.long(3);
+    let now = world.time();
+    let count = guest.gather((call.int(1), call.int(2)), |bytes| {
+        world.files.write(node, offset, bytes, now)?;
+        offset = offset.saturating_add(bytes.len() as u64);
+        Ok(bytes.len())
+    })?;
+    Ok(guest.set_u32(call.int(4), count)?)
+}
+
+pub fn fd_seek(world: &mut World, guest: &mut Guest<'_>, call: &Arguments) -> Outcome {
+    let (node, offset) = file(world, call.int(0))?;
+    let start = match call.int(2) {
+        0 => 0,
+        1 => offset,
+        2 => world.files.node(node)?.size(),
+        _ => return Err(Errno::Invalid.into()),
+    };
+    let offset = start.checked_add_signed(call.long(1) as i64);
+    let offset = offset.filter(|offset| i64::try_from(*offset).is_ok());
+    let offset = offset.ok_or(Errno::Invalid)?;
+    world.open.get_mut(call.int(0))?.target = Target::File { node, offset };
+    Ok(guest.set_u64(call.int(3), offset)?)
+}
+
+pub fn fd_tell(world: &mut World, guest: &mut Guest<'_>, call: &Arguments) -> Outcome {
+    let (_, offset) = file(world, call.int(0))?;
+    Ok(guest.set_u64(call.int(1), offset)?)
+}
+
+/// Writes the entries from the cookie on, the last one cut off where the room ends.
+pub fn fd_readdir(world: &mut World, guest: &mut Guest<'_>, call: &Arguments) -> Outcome {
+    let Target::Directory { node, .. } = world.open.get(call.int(0))?.target else {
+        return Err(Errno::NotDirectory.into());
+    };
+    let room = guest.bytes_mut(call.int(1), call.int(2))?;
+    let own = [(".", node), ("..", node)];
+    let entries = world.files.entries(node)?.iter();
+    let entries = own
+        .into_iter()
+        .chain(entries.map(|(name, id)| (&**name, *id)));
+    let first = usize::try_from(call.long(3)).map_err(|_| Errno::Invalid)?;
+    let mut used = 0;
+    for (index, (name, id)) in entries.enumerate().skip(first) {
+        let mut entry = [0; ENTRY_BYTES];
+        entry[..8].copy_from_slice(&(index as u64 + 1).to_le_bytes());
+        entry[8..16].copy_from_slice(&id.number().to_le_bytes());
+        entry[16..20].copy_from_slice(&(name.len() as u32).to_le_bytes());
+        entry[20] = kind(world.files.node(id)?);
+        for bytes in [&entry[..], name.as_bytes()] {
+            let count = bytes.len().min(room.len() - used);
+            room[used..][..count].copy_from_slice(&bytes[..count]);
+            used += count;
+        }
+        if used == room.len() {
+            break;
+        }
+    }
+    Ok(guest.set_u32(call.int(4), used as u32)?)
+}
+
+const GIVEN_DIRECTORY: u8 = 0;
+/// No such kind is defined; libraries skip it and look for directories behind it.
+const GIVEN_PORT: u8 = 1;
+
+pub fn fd_prestat_get(world: &mut World, guest: &mut Guest<'_>, call: &Arguments) -> Outcome {
+    let (kind, length) = match world.open.get(call.int(0))?.target {
+        Target::Directory {
+            node,
+            is_given: true,
+        } => (GIVEN_DIRECTORY, world.files.name_of(node).len()),
+        Target::Listener(_) => (GIVEN_PORT, 0),
+        _ => return Err(Errno::BadDescriptor.into()),
+    };
+    let mut bytes = [0; 8];
+    bytes[0] = kind;
+    bytes[4..].copy_from_slice(&(length as u32).to_le_bytes());
+    Ok(guest.set(call.int(1), &bytes)?)
+}
+
+pub fn fd_prestat_dir_name(world: &mut World, guest: &mut Guest<'_>, call: &Arguments) -> Outcome {
+    match world.open.get(call.int(0))?.target {
+        Target::Directory {
+            node,
+            is_given: true,
+        } => {
+            let name = world.files.name_of(node).as_bytes();
+            match name.len() <= call.int(2) as usize {
+                true => Ok(guest.set(call.int(1), name)?),
+                false => Err(Errno::NameTooLong.into()),
+            }
+        }
+        _ => Err(Errno::BadDescriptor.into()),
+    }
+}

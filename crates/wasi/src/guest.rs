@@ -1,0 +1,110 @@
+//! A program's memory, in which it may name places that do not exist.
+
+use crate::errno::Errno;
+
+pub struct Guest<'a>(pub &'a mut [u8]);
+
+/// A piece of the guest's memory that is read or filled.
+#[derive(Clone, Copy)]
+pub struct Piece {
+    at: u32,
+    length: u32,
+}
+
+/// Bytes of a `Piece` in a list of them.
+const PIECE_BYTES: u32 = 8;
+/// `IOV_MAX` of other systems. A call cannot be interrupted, so a longer list gives a short read or write.
+const PIECES_MAX: u32 = 1024;
+
+impl Guest<'_> {
+    pub fn bytes(&self, at: u32, length: u32) -> Result<&[u8], Errno> {
+        let (start, length) = (at as usize, length as usize);
+        let bytes = self.0.get(start..).and_then(|rest| rest.get(..length));
+        bytes.ok_or(Errno::Fault)
+    }
+
+    pub fn bytes_mut(&mut self, at: u32, length: u32) -> Result<&mut [u8], Errno> {
+        let (start, length) = (at as usize, length as usize);
+        let rest = self.0.get_mut(start..);
+        let bytes = rest.and_then(|rest| rest.get_mut(..length));
+        bytes.ok_or(Errno::Fault)
+    }
+
+    pub fn text(&self, at: u32, length: u32) -> Result<&str, Errno> {
+        core::str::from_utf8(self.bytes(at, length)?).map_err(|_| Errno::IllegalBytes)
+    }
+
+    pub fn u32(&self, at: u32) -> Result<u32, Errno> {
+        let bytes = self.bytes(at, 4)?.try_into();
+        bytes.map(u32::from_le_bytes).map_err(|_| Errno::Fault)
+    }
+
+    pub fn u64(&self, at: u32) -> Result<u64, Errno> {
+        let bytes = self.bytes(at, 8)?.try_into();
+        bytes.map(u64::from_le_bytes).map_err(|_| Errno::Fault)
+    }
+
+    pub fn set(&mut self, at: u32, bytes: &[u8]) -> Result<(), Errno> {
+        let length = u32::try_from(bytes.len()).map_err(|_| Errno::Fault)?;
+        self.bytes_mut(at, length)?.copy_from_slice(bytes);
+        Ok(())
+    }
+
+    pub fn set_u32(&mut self, at: u32, value: u32) -> Result<(), Errno> {
+        self.set(at, &value.to_le_bytes())
+    }
+
+    pub fn set_u64(&mut self, at: u32, value: u64) -> Result<(), Errno> {
+        self.set(at, &value.to_le_bytes())
+    }
+
+    /// The piece at this index of a list.
+    fn piece(&self, list: u32, index: u32) -> Result<Piece, Errno> {
+        let at = index
+            .checked_mul(PIECE_BYTES)
+            .and_then(|offset| list.checked_add(offset))
+            .ok_or(Errno::Fault)?;
+        Ok(Piece {
+            at: self.u32(at)?,
+            length: self.u32(at.checked_add(4).ok_or(Errno::Fault)?)?,
+        })
+    }
+
+    /// Gives the pieces of a list out, until one is not taken whole; says how many bytes were taken.
+    pub fn gather(
+        &self,
+        (list, count): (u32, u32),
+        mut take: impl FnMut(&[u8]) -> Result<usize, Errno>,
+    ) -> Result<u32, Errno> {
+        let mut total = 0_u32;
+        for index in 0..count.min(PIECES_MAX) {
+            let piece = self.piece(list, index)?;
+            let bytes = self.bytes(piece.at, piece.length)?;
+            let taken = take(bytes)?;
+            total = total.saturating_add(taken as u32);
+            if taken < bytes.len() {
+                break;
+            }
+        }
+        Ok(total)
+    }
+
+    /// Has the pieces of a list filled, until one is not filled whole; says with how many bytes.
+    pub fn scatter(
+        &mut self,
+        (list, count): (u32, u32),
+        mut fill: impl FnMut(&mut [u8]) -> Result<usize, Errno>,
+    ) -> Result<u32, Errno> {
+        let mut total = 0_u32;
+        for index in 0..count.min(PIECES_MAX) {
+            let piece = self.piece(list, index)?;
+            let bytes = self.bytes_mut(piece.at, piece.length)?;
+            let filled = fill(bytes)?;
+            total = total.saturating_add(filled as u32);
+            if filled < piece.length as usize {
+                break;
+            }
+        }
+        Ok(total)
+    }
+}

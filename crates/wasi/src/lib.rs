@@ -1,0 +1,135 @@
+//! WASI preview 1: what a WebAssembly program can ask of its surroundings.
+//!
+//! It knows nothing of engines: a function gets the program's memory and its world, and says
+//! what it answers. One that has to wait is simply asked again.
+#![cfg_attr(target_os = "none", no_std)]
+#![forbid(unsafe_code)]
+
+extern crate alloc;
+
+mod connections;
+mod descriptor;
+mod errno;
+mod exchange;
+mod files;
+mod forest;
+mod guest;
+mod names;
+pub mod pages;
+mod path;
+mod poll;
+mod process;
+mod saved;
+mod sockets;
+mod streams;
+pub mod transit;
+mod tree;
+mod world;
+
+pub use connections::{Connection, Connections, Dial, Lookup};
+pub use descriptor::Descriptors;
+pub use errno::Errno;
+pub use forest::{Forest, Mount};
+pub use guest::Guest;
+pub use saved::SavedWorld;
+pub use tree::{Content, Kept, NodeId, Tree};
+pub use world::{Outcome, Start, Stop, World};
+
+/// The module under which programs import these functions.
+pub const MODULE: &str = "wasi_snapshot_preview1";
+const ARGUMENTS_MAX: usize = 9;
+
+/// What the program has handed over.
+#[derive(Clone, Copy, Default, serde::Serialize, serde::Deserialize)]
+pub struct Arguments([u64; ARGUMENTS_MAX]);
+
+impl Arguments {
+    pub fn new(values: impl Iterator<Item = u64>) -> Self {
+        let mut arguments = Self::default();
+        let places = arguments.0.iter_mut().zip(values);
+        places.for_each(|(place, value)| *place = value);
+        arguments
+    }
+
+    pub const fn int(&self, index: usize) -> u32 {
+        self.0[index] as u32
+    }
+
+    pub const fn long(&self, index: usize) -> u64 {
+        self.0[index]
+    }
+}
+
+pub type Function = fn(&mut World, &mut Guest<'_>, &Arguments) -> Outcome;
+
+/// A function with a letter for each argument: `i` has 32 bits, `I` has 64. All answer an error
+/// number, but for the one that does not come back.
+pub struct Import {
+    pub name: &'static str,
+    pub arguments: &'static str,
+    pub function: Function,
+}
+
+pub const EXIT: &str = "proc_exit";
+
+macro_rules! imports {
+    ($($name:literal $arguments:literal $function:path;)*) => {
+        &[$(Import { name: $name, arguments: $arguments, function: $function }),*]
+    };
+}
+
+pub const IMPORTS: &[Import] = imports! {
+    "args_get" "ii" process::args_get;
+    "args_sizes_get" "ii" process::args_sizes_get;
+    "environ_get" "ii" process::environ_get;
+    "environ_sizes_get" "ii" process::environ_sizes_get;
+    "clock_res_get" "ii" process::clock_res_get;
+    "clock_time_get" "iIi" process::clock_time_get;
+    "fd_advise" "iIIi" files::fd_advise;
+    "fd_allocate" "iII" files::fd_allocate;
+    "fd_close" "i" files::fd_close;
+    "fd_datasync" "i" files::fd_sync;
+    "fd_fdstat_get" "ii" files::fd_fdstat_get;
+    "fd_fdstat_set_flags" "ii" files::fd_fdstat_set_flags;
+    "fd_fdstat_set_rights" "iII" process::not_supported;
+    "fd_filestat_get" "ii" files::fd_filestat_get;
+    "fd_filestat_set_size" "iI" files::fd_filestat_set_size;
+    "fd_filestat_set_times" "iIIi" files::fd_filestat_set_times;
+    "fd_pread" "iiiIi" files::fd_pread;
+    "fd_prestat_get" "ii" files::fd_prestat_get;
+    "fd_prestat_dir_name" "iii" files::fd_prestat_dir_name;
+    "fd_pwrite" "iiiIi" files::fd_pwrite;
+    "fd_read" "iiii" streams::fd_read;
+    "fd_readdir" "iiiIi" files::fd_readdir;
+    "fd_renumber" "ii" files::fd_renumber;
+    "fd_seek" "iIii" files::fd_seek;
+    "fd_sync" "i" files::fd_sync;
+    "fd_tell" "ii" files::fd_tell;
+    "fd_write" "iiii" streams::fd_write;
+    "path_create_directory" "iii" names::path_create_directory;
+    "path_filestat_get" "iiiii" names::path_filestat_get;
+    "path_filestat_set_times" "iiiiIIi" names::path_filestat_set_times;
+    "path_link" "iiiiiii" names::path_link;
+    "path_open" "iiiiiIIii" names::path_open;
+    "path_readlink" "iiiiii" names::path_readlink;
+    "path_remove_directory" "iii" names::path_remove_directory;
+    "path_rename" "iiiiii" names::path_rename;
+    "path_symlink" "iiiii" names::path_symlink;
+    "path_unlink_file" "iii" names::path_unlink_file;
+    "poll_oneoff" "iiii" poll::poll_oneoff;
+    "proc_exit" "i" process::proc_exit;
+    "proc_raise" "i" process::not_supported;
+    "random_get" "ii" process::random_get;
+    "sched_yield" "" process::sched_yield;
+    "sock_accept" "iii" streams::sock_accept;
+    "sock_recv" "iiiiii" streams::sock_recv;
+    "sock_send" "iiiii" streams::sock_send;
+    "sock_shutdown" "ii" streams::sock_shutdown;
+    "sock_open" "iii" sockets::sock_open;
+    "sock_connect" "iii" sockets::sock_connect;
+    "sock_getaddrinfo" "iiiiiiii" sockets::sock_getaddrinfo;
+    "sock_getsockopt" "iiiii" sockets::sock_getsockopt;
+    "sock_setsockopt" "iiiii" process::not_supported;
+    "sock_getlocaladdr" "iiii" process::not_supported;
+    "sock_getpeeraddr" "iiii" process::not_supported;
+};

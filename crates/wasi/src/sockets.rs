@@ -1,0 +1,126 @@
+//! Outgoing TCP connections, by WasmEdge's socket extension of preview 1.
+//!
+//! These functions only note what the program wants. The kernel decides between two slices.
+
+use crate::Arguments;
+use crate::connections::{Connection, Dial, Lookup};
+use crate::descriptor::{Descriptor, Flags, Target};
+use crate::errno::Errno;
+use crate::guest::Guest;
+use crate::world::{Outcome, Stop, World};
+use alloc::vec::Vec;
+use core::net::{IpAddr, Ipv4Addr};
+use rayos_socket::packet::Endpoint;
+
+const INET4: u32 = 1;
+const INET6: u32 = 2;
+const STREAM: u32 = 2;
+/// Levels and names of options.
+const OPTION_TYPE: (u32, u32) = (0, 1);
+const OPTION_ERROR: (u32, u32) = (0, 2);
+const HOST_BYTES_MAX: u32 = 256;
+
+pub fn sock_open(world: &mut World, guest: &mut Guest<'_>, call: &Arguments) -> Outcome {
+    if !matches!((call.int(0), call.int(1)), (INET4 | INET6, STREAM)) {
+        return Err(Errno::NotSupported.into());
+    }
+    let place = world
+        .connections
+        .open_unconnected()
+        .ok_or(Errno::TooManyOpen)?;
+    let added = world.open.add(Descriptor {
+        target: Target::Connection(place),
+        flags: Flags::default(),
+        can_read: true,
+        can_write: true,
+    });
+    let number = added.inspect_err(|_| world.connections.remove(place))?;
+    Ok(guest.set_u32(call.int(2), number)?)
+}
+
+fn socket(world: &mut World, number: u32) -> Result<(usize, &mut Connection), Errno> {
+    match world.open.get(number)?.target {
+        Target::Connection(place) => Ok((place, world.connections.get(place)?)),
+        _ => Err(Errno::NotSocket),
+    }
+}
+
+pub fn sock_connect(world: &mut World, guest: &mut Guest<'_>, call: &Arguments) -> Outcome {
+    let flags = world.open.get(call.int(0))?.flags;
+    let (place, connection) = socket(world, call.int(0))?;
+    match connection.dial {
+        Dial::Done | Dial::Refused => return Ok(connection.error.map_or(Ok(()), Err)?),
+        Dial::Wanted | Dial::Connecting => {}
+        Dial::Unconnected => {
+            let at = call.int(1);
+            let bytes = guest.bytes(guest.u32(at)?, guest.u32(at.saturating_add(4))?)?;
+            let v4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
+            let address = v4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from));
+            let to = Endpoint {
+                address: address.map_err(|_| Errno::Invalid)?,
+                port: u16::try_from(call.int(2)).map_err(|_| Errno::Invalid)?,
+            };
+            (connection.dial, connection.is_outgoing) = (Dial::Wanted, true);
+            world.connections.dialed.push_back((place, to));
+        }
+    }
+    Err(match flags.contains(Flags::NON_BLOCKING) {
+        true => Errno::InProgress.into(),
+        false => Stop::Waits(None),
+    })
+}
+
+pub fn sock_getsockopt(world: &mut World, guest: &mut Guest<'_>, call: &Arguments) -> Outcome {
+    let (_, connection) = socket(world, call.int(0))?;
+    let value = match (call.int(1), call.int(2)) {
+        OPTION_TYPE => STREAM,
+        OPTION_ERROR => connection.error.map_or(0, |errno| errno as u32),
+        _ => return Err(Errno::NotSupported.into()),
+    };
+    guest.set_u32(call.int(3), value)?;
+    Ok(guest.set_u32(call.int(4), 4)?)
+}
+
+/// Gives one address, into the first entry of a list that the program has allocated.
+pub fn sock_getaddrinfo(world: &mut World, guest: &mut Guest<'_>, call: &Arguments) -> Outcome {
+    if call.int(1).max(call.int(3)) > HOST_BYTES_MAX || call.int(6) == 0 {
+        return Err(Errno::Invalid.into());
+    }
+    let host = guest.text(call.int(0), call.int(1))?.trim_end_matches('\0');
+    let port: u16 = match guest.text(call.int(2), call.int(3))?.trim_end_matches('\0') {
+        "http" => 80,
+        "https" => 443,
+        number => number.parse().unwrap_or(0),
+    };
+    let (family, octets) = match resolve(world, host)? {
+        IpAddr::V4(address) => (INET4 as u8, Vec::from(address.octets())),
+        IpAddr::V6(address) => (INET6 as u8, Vec::from(address.octets())),
+    };
+    let data = [&port.to_be_bytes()[..], &octets].concat();
+    // An entry has flags, family at 2, type at 3, the address's length at 8, and a pointer to the address at 12.
+    let entry = guest.u32(call.int(5))?;
+    guest.set(entry.saturating_add(2), &[family, STREAM as u8])?;
+    guest.set_u32(entry.saturating_add(8), data.len() as u32)?;
+    // An address has its family, the data's length at 4, and a pointer to the data at 8.
+    let address = guest.u32(entry.saturating_add(12))?;
+    guest.set(address, &[family])?;
+    guest.set_u32(address.saturating_add(4), data.len() as u32)?;
+    guest.set(guest.u32(address.saturating_add(8))?, &data)?;
+    Ok(guest.set_u32(call.int(7), 1)?)
+}
+
+fn resolve(world: &mut World, host: &str) -> Result<IpAddr, Stop> {
+    let host = host.to_ascii_lowercase();
+    let local = (host == "localhost").then_some(Ipv4Addr::LOCALHOST.into());
+    if let Some(address) = host.parse().ok().or(local) {
+        return Ok(address);
+    }
+    let lookup = &mut world.connections.lookup;
+    if let Lookup::Done(asked, address) = core::mem::take(lookup)
+        && asked == host
+    {
+        return Ok(address.ok_or(Errno::NoEntry)?);
+    }
+    *lookup = Lookup::Wanted(host);
+    Err(Stop::Waits(None))
+}

@@ -1,0 +1,230 @@
+//! The engines' part of a migration: copies memory, saves and resumes a call.
+//!
+//! No engine can save its stack, but a program that went through Binaryen's Asyncify can: told so by a global, each
+//! function writes its locals to memory and returns, or reads them and calls on. `cargo xtask migratable` exports that
+//! global and all others. A program that lies about this harms only itself.
+
+use crate::Arguments;
+use crate::pages::{Batch, Scanner};
+use alloc::format;
+use alloc::vec::Vec;
+use serde::{Deserialize, Serialize};
+
+/// Asyncify's globals: what functions are to do, and where their locals go.
+pub const STATE: &str = "rayos.state";
+const STACK: &str = "rayos.stack";
+const NORMAL: u64 = 0;
+const UNWINDING: u64 = 1;
+const REWINDING: u64 = 2;
+/// Twice the stack of a compiled program.
+const STACK_BYTES_MAX: usize = 256 << 10;
+/// Before the locals: where they end, and where their room ends.
+const HEAD_BYTES: usize = 8;
+const WASM_PAGE_BYTES: usize = 64 << 10;
+
+/// Ends the program.
+pub const FAILED: &str = "the program could not be saved or restored";
+
+/// An instance as its engine has it.
+pub trait Innards {
+    fn memory(&mut self) -> Option<&mut [u8]>;
+    fn grow(&mut self, pages: u64) -> Option<()>;
+    /// Gives the bits of an exported global, and then sets them if asked to.
+    fn global(&mut self, name: &str, new: Option<u64>) -> Option<u64>;
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Goal {
+    Copy,
+    Stop,
+    Receive,
+    Run,
+}
+
+/// What the control loop and the engine tell each other between slices.
+pub struct Transit {
+    pub goal: Goal,
+    pub wants_batch: bool,
+    /// On its way from the engine or to it.
+    pub batch: Option<Batch>,
+    /// While the program is stopped.
+    pub call: Option<SavedCall>,
+    stage: Stage,
+    scanner: Scanner,
+}
+
+enum Stage {
+    Running,
+    Unwinding(Arguments, Loan),
+    /// A new instance, whose entry was never called.
+    Blank,
+    Stopped,
+    Rewinding(Arguments, Loan),
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub struct SavedCall {
+    globals: Vec<u64>,
+    stack: Vec<u8>,
+    /// Of the system call that the program makes again.
+    arguments: Arguments,
+}
+
+impl Transit {
+    pub const fn leaving(scanner: Scanner) -> Self {
+        Self {
+            goal: Goal::Copy,
+            wants_batch: false,
+            batch: None,
+            call: None,
+            stage: Stage::Running,
+            scanner,
+        }
+    }
+
+    pub fn arriving() -> Self {
+        Self {
+            goal: Goal::Receive,
+            stage: Stage::Blank,
+            ..Self::leaving(Scanner::default())
+        }
+    }
+
+    /// Has `on_call` anything to do?
+    pub fn wants_call(&self) -> bool {
+        self.goal != Goal::Copy || self.wants_batch
+    }
+
+    /// The program's entry returns because of the migration.
+    pub const fn is_unwinding(&self) -> bool {
+        matches!(self.stage, Stage::Unwinding(..))
+    }
+
+    /// The program runs as if nothing had happened.
+    pub const fn is_over(&self) -> bool {
+        matches!((self.goal, &self.stage), (Goal::Run, Stage::Running))
+    }
+
+    /// Before each attempt at a system call. Says whether it is to return without doing anything.
+    pub fn on_call(
+        &mut self,
+        instance: &mut dyn Innards,
+        arguments: &mut Arguments,
+    ) -> Option<bool> {
+        match (&self.stage, self.goal) {
+            (Stage::Running, Goal::Stop) => {
+                let bytes = instance.memory()?.len().min(STACK_BYTES_MAX);
+                self.stage =
+                    Stage::Unwinding(*arguments, Loan::take(instance, bytes, &[], UNWINDING)?);
+            }
+            (Stage::Running, _) => self.scan(instance)?,
+            (Stage::Rewinding(saved, loan), _) => {
+                loan.give_back(instance)?;
+                (*arguments, self.stage) = (*saved, Stage::Running);
+            }
+            _ => return None,
+        }
+        Some(self.is_unwinding())
+    }
+
+    /// Before each attempt to call the program's entry. Says whether that has to wait.
+    pub fn on_entry(&mut self, instance: &mut dyn Innards) -> Option<bool> {
+        match &self.stage {
+            Stage::Running | Stage::Rewinding(..) => return Some(false),
+            Stage::Unwinding(arguments, loan) => {
+                let stack = loan.give_back(instance)?;
+                let globals = (0..).map_while(|number| global(instance, number, None));
+                self.call = Some(SavedCall {
+                    globals: globals.collect(),
+                    stack,
+                    arguments: *arguments,
+                });
+            }
+            Stage::Blank => instance.memory()?.fill(0),
+            Stage::Stopped => {}
+        }
+        self.stage = Stage::Stopped;
+        match self.goal {
+            Goal::Copy | Goal::Stop => self.scan(instance)?,
+            Goal::Receive => self.take_batch(instance)?,
+            Goal::Run => self.rewind(instance)?,
+        }
+        Some(self.goal != Goal::Run)
+    }
+
+    fn scan(&mut self, instance: &mut dyn Innards) -> Option<()> {
+        if core::mem::take(&mut self.wants_batch) {
+            self.batch = Some(self.scanner.next_batch(instance.memory()?));
+        }
+        Some(())
+    }
+
+    fn take_batch(&mut self, instance: &mut dyn Innards) -> Option<()> {
+        let Some(batch) = self.batch.take() else {
+            return Some(());
+        };
+        let missing = batch.memory_bytes.checked_sub(instance.memory()?.len())?;
+        instance.grow((missing / WASM_PAGE_BYTES) as u64)?;
+        batch.write_to(instance.memory()?)
+    }
+
+    fn rewind(&mut self, instance: &mut dyn Innards) -> Option<()> {
+        let call = self.call.take()?;
+        for (number, bits) in call.globals.iter().enumerate() {
+            global(instance, number, Some(*bits))?;
+        }
+        let loan = Loan::take(
+            instance,
+            HEAD_BYTES + call.stack.len(),
+            &call.stack,
+            REWINDING,
+        )?;
+        self.stage = Stage::Rewinding(call.arguments, loan);
+        Some(())
+    }
+}
+
+fn global(instance: &mut dyn Innards, number: usize, new: Option<u64>) -> Option<u64> {
+    instance.global(&format!("rayos.global.{number}"), new)
+}
+
+/// The end of the program's memory, borrowed for its locals. None of its own code runs meanwhile, and locals that do
+/// not fit cause a trap instead of damage.
+struct Loan {
+    start: usize,
+    before: Vec<u8>,
+    /// Bytes of it that the kernel has overwritten.
+    written: usize,
+}
+
+impl Loan {
+    fn take(instance: &mut dyn Innards, bytes: usize, stack: &[u8], state: u64) -> Option<Self> {
+        let memory = instance.memory()?;
+        let start = memory.len().checked_sub(bytes)?;
+        let before = memory[start..].to_vec();
+        let ends = [start + HEAD_BYTES + stack.len(), memory.len()];
+        let (head, rest) = memory[start..].split_at_mut_checked(HEAD_BYTES)?;
+        head.copy_from_slice(ends.map(|it| (it as u32).to_le_bytes()).as_flattened());
+        rest.get_mut(..stack.len())?.copy_from_slice(stack);
+        instance.global(STACK, Some(start as u64))?;
+        instance.global(STATE, Some(state))?;
+        Some(Self {
+            start,
+            before,
+            written: HEAD_BYTES + stack.len(),
+        })
+    }
+
+    /// Gives the locals that are there.
+    fn give_back(&self, instance: &mut dyn Innards) -> Option<Vec<u8>> {
+        instance.global(STATE, Some(NORMAL))?;
+        let area = instance
+            .memory()?
+            .get_mut(self.start..self.start + self.before.len())?;
+        let end = u32::from_le_bytes(*area.first_chunk()?) as usize;
+        let stack = area.get(HEAD_BYTES..end.checked_sub(self.start)?)?.to_vec();
+        let used = self.written.max(HEAD_BYTES + stack.len());
+        area[..used].copy_from_slice(&self.before[..used]);
+        Some(stack)
+    }
+}
